@@ -18,8 +18,8 @@ enum RemainingState {
     Journal,
     /// A profile with the member's peer URLs.
     Profile,
-    /// Neither.
-    Nothing,
+    /// Only the settings on the member's host, which have its peer URLs too.
+    HostSettings,
 }
 
 /// The steps after which the program crashes, and the information left then.
@@ -27,11 +27,11 @@ const CASES: [(&str, RemainingState); 8] = [
     ("set_data_aside", RemainingState::Journal),
     ("add_member", RemainingState::Profile),
     ("start_member", RemainingState::Journal),
-    ("set_data_aside", RemainingState::Nothing),
+    ("set_data_aside", RemainingState::HostSettings),
     ("add_member", RemainingState::Journal),
     ("set_data_aside", RemainingState::Profile),
-    ("start_member", RemainingState::Nothing),
-    ("add_member", RemainingState::Nothing),
+    ("start_member", RemainingState::HostSettings),
+    ("add_member", RemainingState::HostSettings),
 ];
 
 #[test]
@@ -118,8 +118,7 @@ fn crash_and_complete(fleet: &HostedCluster, name: &str, point: &str, left: Rema
     check_state_after_crash(fleet, name, point);
     let report = match left {
         RemainingState::Journal => resume_change(fleet, "member replace"),
-        RemainingState::Profile => replace_without_journal(fleet, &args).unwrap(),
-        RemainingState::Nothing => replace_unknown_member(fleet, name, point),
+        RemainingState::Profile | RemainingState::HostSettings => replace_without_journal(fleet, &args),
     };
     assert_eq!(report["ok"], true, "{point}, {left:?}: {report}");
     check_replaced_member(fleet, name, &old);
@@ -157,25 +156,10 @@ fn resume_change(fleet: &HostedCluster, operation: &str) -> Json {
 }
 
 /// Replaces a member without the journal.
-fn replace_without_journal(fleet: &HostedCluster, args: &Json) -> etcdsh_core::error::Result<Json> {
+fn replace_without_journal(fleet: &HostedCluster, args: &Json) -> Json {
     let journals = fleet.cluster.dirs.state.join("changes");
     if journals.exists() {
         std::fs::remove_dir_all(journals).unwrap();
     }
-    fleet.call("member replace", args.clone())
-}
-
-/// Replaces a member that neither cluster nor profile knows. The error names the parameters to add.
-fn replace_unknown_member(fleet: &HostedCluster, name: &str, point: &str) -> Json {
-    let answer = replace_without_journal(fleet, &json!({ "member": name }));
-    if point == "start_member" {
-        return answer.unwrap();
-    }
-    let error = answer.unwrap_err();
-    let pids = fleet.process_ids();
-    assert_eq!(error.code(), "member_not_found", "{error:?}");
-    let help = error.help().unwrap_or_default();
-    assert!(help.contains("peer_urls") || help.contains("peer-urls"), "{help}");
-    assert_eq!(fleet.process_ids(), pids);
-    replace_without_journal(fleet, &json!({ "member": name, "peer_urls": [fleet.peer_url(name)] })).unwrap()
+    fleet.call("member replace", args.clone()).unwrap()
 }
