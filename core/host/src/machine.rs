@@ -262,7 +262,19 @@ impl HostMachine {
 
     /// Runs a command that only reads, and tells whether it has succeeded.
     pub(crate) async fn is_true(&self, ctx: &CallerContext<'_>, words: &[&str]) -> Result<bool> {
-        Ok(self.run_query(ctx, words).await?.code == 0)
+        if self.run_query(ctx, words).await?.code == 0 {
+            return Ok(true);
+        }
+
+        // A refusal of sudo has the same exit code as a "no" of `test`.
+        self.check_sudo_rule(ctx, words).await?;
+        Ok(false)
+    }
+
+    /// Returns the host as its login user, if the sudo rules do not permit this command.
+    pub(crate) async fn choose_user_for(&self, ctx: &CallerContext<'_>, words: &[&str]) -> Self {
+        let sudo = self.sudo && self.check_sudo_rule(ctx, words).await.is_ok();
+        HostMachine { sudo, ..self.clone() }
     }
 
     /// Reads the host's clock, as the time since 1970. That needs no rule for sudo.
@@ -392,7 +404,7 @@ impl HostMachine {
     /// Asks sudo whether its rules allow a command that cannot be tried. An earlier command has shown whether they
     /// allow everything.
     pub(crate) async fn check_sudo_rule(&self, ctx: &CallerContext<'_>, words: &[&str]) -> Result<()> {
-        if !self.has_narrow_sudo.load(Ordering::Relaxed) {
+        if !self.sudo || !self.has_narrow_sudo.load(Ordering::Relaxed) {
             return Ok(());
         }
 

@@ -124,6 +124,28 @@ async fn only_the_output_between_the_marks_counts() {
 
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
+async fn refusal_of_sudo_is_no_answer_to_a_question() {
+    let home = tempfile::tempdir().unwrap();
+    write_program(&home.path().join("ssh"), "#!/bin/sh\nfor last; do :; done\nPATH=${0%/*}:$PATH sh -c \"$last\"\n");
+    let only_false = "#!/bin/sh\ncase $* in '-n -l -- false') ;; '-n -- false') false ;; *) exit 1 ;; esac\n";
+    write_program(&home.path().join("sudo"), only_false);
+    let there = HostMachine { sudo: true, ..machine_with_ssh_in(home.path()) };
+    let ctx = CallerContext::new(&there.caller, &|_| {}, &tokio_util::sync::CancellationToken::new());
+
+    assert!(!there.is_true(&ctx, &["false"]).await.unwrap());
+    assert!(there.choose_user_for(&ctx, &["false"]).await.sudo);
+
+    let exists = ["test", "-e", "/"];
+    let error = there.is_true(&ctx, &exists).await.unwrap_err();
+    assert!(error.to_string().contains("`sudo -n -- test -e /`"), "{error}");
+
+    let user = there.choose_user_for(&ctx, &exists).await;
+    assert!(user.is_true(&ctx, &exists).await.unwrap());
+    assert!(!user.is_true(&ctx, &["test", "-e", "/none"]).await.unwrap());
+}
+
+#[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn output_is_piped_into_another_program() {
     let limited = |timeout| HostMachine { timeout, ..machine(None, "/none") };
     let home = tempfile::tempdir().unwrap();

@@ -47,10 +47,13 @@ impl MemberDriver {
 
     /// Returns what is wrong with a file, and what to do.
     async fn find_file_problem(&self, ctx: &CallerContext<'_>, file: &StartFile) -> Result<Option<(String, String)>> {
-        let machine = &self.site().machine;
         let path = file.path();
         let label = escape_word(path);
-        if !machine.is_true(ctx, &["test", "-e", path]).await? {
+
+        // A restart needs no sudo rule for `test`.
+        let exists = ["test", "-e", path];
+        let machine = self.site().machine.choose_user_for(ctx, &exists).await;
+        if !machine.is_true(ctx, &exists).await? {
             // A user who may not enter its directory does not see it either.
             let is_missing = matches!(machine.list_dir(ctx, path).await?, Ok(None)) || machine.sudo;
             return Ok(is_missing.then(|| (format!("{label} does not exist"), format!("put {label} back"))));
