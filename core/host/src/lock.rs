@@ -75,6 +75,8 @@ pub(crate) fn name_by_hash(text: &str) -> String {
 }
 
 struct NamedLock {
+    /// The member whose host has the lock. None if it is that of a whole sandbox or StatefulSet.
+    member: Option<String>,
     /// What it locks, such as "the host of infra1".
     place: String,
     lock: Box<dyn PlatformLock>,
@@ -84,18 +86,18 @@ struct NamedLock {
 fn list_locks(ctx: &CallerContext<'_>, profile: &Profile, has_ended: HasEndedFn) -> Vec<NamedLock> {
     let dirs = ctx.caller_dirs();
     let mut locks = Vec::new();
-    let mut add = |place: String, lock: Box<dyn PlatformLock>| locks.push(NamedLock { place, lock });
+    let mut add = |member, place: String, lock: Box<dyn PlatformLock>| locks.push(NamedLock { member, place, lock });
 
     match &profile.hosts {
         None => {}
         Some(HostsConfig::Sandbox { name }) => {
             if let Ok(path) = locate_lock(dirs, name) {
                 let machine = HostMachine::new(dirs, None, profile.limits);
-                add("the sandbox".to_owned(), Box::new(DirectoryLock::new(machine, path)));
+                add(None, "the sandbox".to_owned(), Box::new(DirectoryLock::new(machine, path)));
             }
         }
         Some(HostsConfig::StatefulSet(set)) => {
-            add("the StatefulSet".to_owned(), Box::new(SetLease::new(set, has_ended)));
+            add(None, "the StatefulSet".to_owned(), Box::new(SetLease::new(set, has_ended)));
         }
         Some(HostsConfig::Members(members)) => {
             for (name, host) in members {
@@ -107,7 +109,8 @@ fn list_locks(ctx: &CallerContext<'_>, profile: &Profile, has_ended: HasEndedFn)
                 // No other directory can be written by every login user on every system.
                 let path = format!("/tmp/etcdsh-lock-{}", name_by_hash(identity));
                 let machine = HostMachine::new(dirs, host.host.as_deref(), profile.limits);
-                add(format!("the host of {}", escape_word(name)), Box::new(DirectoryLock::new(machine, path)));
+                let place = format!("the host of {}", escape_word(name));
+                add(Some(name.clone()), place, Box::new(DirectoryLock::new(machine, path)));
             }
         }
     }
@@ -133,9 +136,13 @@ impl LockSurvey {
         Self::read(locks, needed, GRACE_FOR_CHANGE).await
     }
 
-    /// Reads the locks for a check. A change locks all hosts, so one of them is usually enough.
-    pub async fn for_check(ctx: &CallerContext<'_>, profile: &Profile, has_ended: HasEndedFn) -> Self {
-        let read = Self::read(list_locks(ctx, profile, has_ended), 1, GRACE_FOR_CHECK);
+    /// Reads the locks for a check, except on the hosts of some members. A change locks all hosts, so one of them is
+    /// usually enough.
+    pub async fn for_check(ctx: &CallerContext<'_>, profile: &Profile, has_ended: HasEndedFn, except: &[&str]) -> Self {
+        let mut locks = list_locks(ctx, profile, has_ended);
+        locks.retain(|named| named.member.as_deref().is_none_or(|member| !except.contains(&member)));
+
+        let read = Self::read(locks, 1, GRACE_FOR_CHECK);
         tokio::time::timeout(profile.limits.for_request(), read).await.unwrap_or_default()
     }
 
@@ -184,7 +191,7 @@ impl LockSurvey {
         let stop = CancellationToken::new();
         let mut held = HostLocks { record, problems: self.problems, states: Vec::new(), stop: stop.drop_guard() };
 
-        for NamedLock { place, mut lock } in self.reachable {
+        for NamedLock { place, mut lock, .. } in self.reachable {
             let mut state = KeptState::default();
             let asked = SystemTime::now();
             match claim(&mut *lock, &held.record).await {

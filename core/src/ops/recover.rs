@@ -128,7 +128,7 @@ impl Operation for ClusterRecover {
         etcdsh_host::statefulset::check_has_replicas(ctx.require_cluster()?.profile())?;
 
         // A diagnosis would take the members that another change has stopped for a fault.
-        if let Some(holder) = Box::pin(find_host_holder(ctx)).await {
+        if let Some(holder) = Box::pin(find_host_holder(ctx, None)).await {
             if options.dry_run {
                 holder.warn_once(ctx, "");
             } else if !options.allow.contains(&RefusalCode::ChangeUnderWay) {

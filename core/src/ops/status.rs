@@ -359,7 +359,7 @@ fn describe_silence(ctx: &CallContext<'_>) -> ResultScreen {
 async fn show_silence(ctx: &CallContext<'_>, error: &Error) {
     let mut screen = describe_silence(ctx);
     if is_no_response(error)
-        && let Some(holder) = Box::pin(find_host_holder(ctx)).await
+        && let Some(holder) = Box::pin(find_host_holder(ctx, None)).await
     {
         screen.parts.clear();
         ctx.inform(show_running_change(ctx, &holder, &mut screen));

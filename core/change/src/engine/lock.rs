@@ -259,7 +259,7 @@ pub async fn find_running_change(ctx: &CallContext<'_>, view: &ClusterView) -> O
     {
         return Some(holder);
     }
-    find_host_holder(ctx).await
+    find_host_holder(ctx, Some(view)).await
 }
 
 /// Returns the holder of the key, unless it is known to have ended, or the call shares its lock.

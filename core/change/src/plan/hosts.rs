@@ -181,10 +181,8 @@ pub async fn observe_member_hosts(
             view.select_member(&MemberRef(name.clone())).is_ok_and(|named| named.member.id == listed.member.id)
         })
     };
-    let is_left_out =
-        |member: &&MemberView| view.has_quorum() && view.is_host_unresponsive(member) && !is_named(member);
-    let unresponsive: Vec<&str> =
-        view.members.iter().filter(is_left_out).map(|listed| listed.member.name.as_str()).collect();
+    let left_out = view.list_dispensable_members().filter(|listed| !is_named(listed));
+    let unresponsive: Vec<&str> = left_out.map(|listed| listed.member.name.as_str()).collect();
 
     let observe = async {
         let mut hosting = observe_hosts_except(ctx, &all, &unresponsive).await?;

@@ -62,6 +62,11 @@ impl ClusterView {
         member.first_failure().is_some_and(is_unresponsive) && !self.is_not_reached(member)
     }
 
+    /// Returns the members with such hosts, if the others have a quorum. Most calls can do without those hosts.
+    pub fn list_dispensable_members(&self) -> impl Iterator<Item = &MemberView> {
+        self.members.iter().filter(|member| self.has_quorum() && self.is_host_unresponsive(member))
+    }
+
     /// Returns the names of the members that are unreachable from this host.
     pub fn list_not_reached(&self) -> Vec<String> {
         self.members

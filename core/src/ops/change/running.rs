@@ -11,7 +11,7 @@ const WAIT_ADVICE: &str = "wait until that change has finished, before you repai
 /// Reads the hosts' lock, if a member has a fault that a change could explain.
 pub(crate) async fn find_change_on_hosts(ctx: &CallContext<'_>, view: &ClusterView) -> Option<LockHolder> {
     let is_healthy = view.alarms.is_empty() && view.members.iter().all(MemberView::is_serving);
-    if is_healthy { None } else { Box::pin(find_host_holder(ctx)).await }
+    if is_healthy { None } else { Box::pin(find_host_holder(ctx, Some(view))).await }
 }
 
 /// Names the change on a screen, and replaces the next step. Returns the added line.

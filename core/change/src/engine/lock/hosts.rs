@@ -29,13 +29,17 @@ pub(in crate::engine) fn find_own_run(ctx: &CallContext<'_>) -> Option<String> {
     HostLocks::find(ctx).map(|locks| LockHolder::parse(locks.record.as_bytes()).run)
 }
 
-/// Returns the holder of the hosts, unless it is known to have ended, or the call has or shares its lock.
-pub async fn find_host_holder(ctx: &CallContext<'_>) -> Option<LockHolder> {
+/// Returns the holder of the hosts, unless it is known to have ended, or the call has or shares its lock. With a view,
+/// it does not wait for a host that is powered off.
+pub async fn find_host_holder(ctx: &CallContext<'_>, view: Option<&ClusterView>) -> Option<LockHolder> {
     if HostLocks::find(ctx).is_some() {
         return None;
     }
 
-    let survey = Box::pin(LockSurvey::for_check(ctx, ctx.require_settings().ok()?, has_ended));
+    let left_out = view.into_iter().flat_map(ClusterView::list_dispensable_members);
+    let left_out: Vec<&str> = left_out.map(|listed| listed.member.name.as_str()).collect();
+
+    let survey = Box::pin(LockSurvey::for_check(ctx, ctx.require_settings().ok()?, has_ended, &left_out));
     let records = ctx.cancel_token().run_until_cancelled(survey).await?.holders;
     let mut holders = records.iter().map(|record| LockHolder::parse(record.as_bytes()));
     holders.find(|holder| holder.is_running() != Some(false) && !is_inside_run(ctx, &holder.run))
