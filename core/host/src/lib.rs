@@ -96,7 +96,7 @@ use etcdsh_base::member::StartConfiguration;
 use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_client::profile::{HostsConfig, ProcessManager, Profile};
 
-use crate::logs::last_messages::last_messages;
+use crate::logs::last_messages::{find_exit_message, last_messages};
 use data::dirs::MemberDirs;
 use data::etcd_user::choose_data_owner;
 use machine::HostMachine;
@@ -590,7 +590,7 @@ async fn explain_failed_start(
     let supervisor = driver.read_supervisor(ctx).await.unwrap_or_default();
 
     // The process of a pod can exit before it is ever seen.
-    let exit_times = supervisor.last_exit.and_then(|exit| exit.times);
+    let exit_times = supervisor.last_exit.as_ref().and_then(|exit| exit.times);
     let has_exited = obstacle.is_some() || exit_times.is_some_and(|times| times.elapsed < start.elapsed());
     if !has_exited && let Some(error) = timed_out {
         return error;
@@ -598,6 +598,15 @@ async fn explain_failed_start(
 
     let mut lines = last_messages(&log, if obstacle.is_some() { 1 } else { SHOWN_LOG_LINES });
     lines.retain(|line| !line.contains("recognized and used environment variable"));
+
+    // The supervisor may have started another process already, whose log does not have the cause yet.
+    if find_exit_message(&log).is_none()
+        && let Some(exit) = supervisor.last_exit
+        && exit.has_known_cause
+    {
+        lines = Vec::from_iter(exit.last_line);
+    }
+
     let reason = match obstacle {
         Some(obstacle) => Some(format!("{}: {}", obstacle.cause, obstacle.remedy)),
         None => inspect::find_exit_reason(&lines).map(|(_, reason)| reason).or(supervisor.problem),

@@ -294,12 +294,7 @@ impl ProcessControl for SystemdDriver {
             return self.site.machine.read_last_lines(ctx, file).await;
         }
 
-        // Log lines of earlier processes do not tell why this one ended.
-        let invocation = match self.read_unit_state(ctx).await?.get("InvocationID") {
-            "" => format!("_SYSTEMD_UNIT={}", self.unit),
-            id => format!("_SYSTEMD_INVOCATION_ID={id}"),
-        };
-        self.read_journal(ctx, &invocation).await
+        self.read_journal(ctx, self.read_unit_state(ctx).await?.get("InvocationID")).await
     }
 
     async fn set_start_at_boot(&self, ctx: &CallerContext<'_>, starts: bool) -> Result<BootChange> {
@@ -500,9 +495,15 @@ impl SystemdDriver {
         Ok(state)
     }
 
-    /// Reads the last messages in the journal that have this value of a field.
-    async fn read_journal(&self, ctx: &CallerContext<'_>, field: &str) -> Result<Vec<String>> {
-        let words = ["journalctl", "--no-pager", "-q", "-o", "cat", "-n", READ_LOG_LINES, field];
+    /// Reads the last messages of one invocation, because those of others do not tell why it ended. Without an ID, it
+    /// reads those of the unit.
+    async fn read_journal(&self, ctx: &CallerContext<'_>, invocation: &str) -> Result<Vec<String>> {
+        let field = match invocation {
+            "" => format!("_SYSTEMD_UNIT={}", self.unit),
+            id => format!("_SYSTEMD_INVOCATION_ID={id}"),
+        };
+
+        let words = ["journalctl", "--no-pager", "-q", "-o", "cat", "-n", READ_LOG_LINES, &field];
         Ok(self.site.machine.read_output(ctx, &words).await?.lines().map(str::to_owned).collect())
     }
 

@@ -142,8 +142,13 @@ impl SystemdDriver {
         let invocation = state.get("InvocationID");
         if state.main_pid().is_empty() {
             let ending = parse_ending(state.get("Result"), state.get("ExecMainCode"), state.get("ExecMainStatus"));
-            let log = self.read_log(ctx).await.unwrap_or_default();
-            let mut exit = ProcessExit::new(ending, history.find_times(invocation), &log);
+            // By now, systemd may have started the next process.
+            let log = match self.site.log {
+                Some(_) => self.read_log(ctx).await,
+                None => self.read_journal(ctx, invocation).await,
+            };
+
+            let mut exit = ProcessExit::new(ending, history.find_times(invocation), &log.unwrap_or_default());
             if let Some(command) = state.find_failed_command() {
                 let command = quote_log_line(&mask_secrets(command));
                 report.problem = Some(format!("{command} has failed before etcd was started"));
@@ -164,7 +169,7 @@ impl SystemdDriver {
         if report.may_be_looping()
             && let Some((previous, ending)) = history.last_ending()
         {
-            let log = self.read_journal(ctx, &format!("_SYSTEMD_INVOCATION_ID={previous}")).await.unwrap_or_default();
+            let log = self.read_journal(ctx, previous).await.unwrap_or_default();
             report.last_exit = Some(ProcessExit::new(ending, history.find_times(previous), &log));
         }
         Ok(report)
