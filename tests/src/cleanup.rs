@@ -8,11 +8,13 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 /// Reads directories until their writer has exited. Each process of a sandbox has a path below its home among its
-/// arguments. The name of a home is unique, so no other process has it. One search serves all homes.
+/// arguments. The host commands of other tests name such paths too, but only after `/proc/PID/root/`. One search serves
+/// all homes.
 const CLEANUP_SCRIPT: &str = r#"
 while read -r home; do set -- "$@" "$home"; done
 [ $# -gt 0 ] || exit
-for id in $(printf '%s/\n' "$@" | grep -laF -f - /proc/[0-9]*/cmdline | cut -d/ -f3); do kill -KILL "$id"; done
+patterns=$(printf '^%s/\n' "$@"; printf '[^/]%s/\n' "$@")
+for id in $(echo "$patterns" | grep -la -f - /proc/[0-9]*/cmdline | cut -d/ -f3); do kill -KILL "$id"; done
 rm -rf -- "$@"
 "#;
 
