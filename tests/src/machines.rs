@@ -119,7 +119,8 @@ impl Drop for RealMachines {
                 let script = "read_log() { journalctl -q -o cat -u etcd \"$@\" | cut -c-500; }; \
                               read_log | grep -E 'panic|fatal' | head -n 4; read_log -n 12; ls -A /var/lib/etcd";
                 let log = self.try_shell(machine, script);
-                eprintln!("machine {machine}:\n{}", log.stdout);
+                let shown = if log.stdout.is_empty() { self.read_console_end(machine) } else { log.stdout };
+                eprintln!("machine {machine}:\n{shown}");
             }
         }
     }

@@ -94,9 +94,16 @@ impl OperatorMachine {
     pub(crate) fn wait_for_sshd(&self, machine: usize) {
         wait_until("users can log in", || {
             let output = self.try_shell(machine, "test ! -e /run/nologin");
-            let console = || std::fs::read_to_string(self.home.path().join(format!("machines/{machine}/console")));
-            if output.status.success() { Ok(()) } else { Err(format!("{output:?} {:?}", console())) }
+            if output.status.success() { Ok(()) } else { Err(format!("{output:?} {}", self.read_console_end(machine))) }
         });
+    }
+
+    /// Returns the last lines on the console of a machine, which show why it is down.
+    pub(crate) fn read_console_end(&self, machine: usize) -> String {
+        let console = std::fs::read(self.home.path().join(format!("machines/{machine}/console"))).unwrap_or_default();
+        let console = String::from_utf8_lossy(&console);
+        let lines: Vec<_> = console.lines().collect();
+        lines[lines.len().saturating_sub(40)..].join("\n")
     }
 }
 
