@@ -6,7 +6,7 @@ use etcdsh_core::context::CancelToken;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_tests::{
     CrashOutcome, ETCD_VERSIONS, TestCluster, get_column, json_to_record, run_on_versions, select_versions,
-    value_to_json as to_json,
+    value_to_json as to_json, wait_until,
 };
 use serde_json::json;
 
@@ -79,6 +79,15 @@ fn an_interrupted_replacement_is_resumed() {
 
             let (message, _) = interrupt_at_step(&cluster, step, "member replace", json!({ "member": "infra2" }));
             assert!(message.contains("change resume "), "{message}");
+
+            // A member that shuts down closes its client port first, and is then only unreachable.
+            if step == "stop_member" {
+                wait_until("infra2 has ended", || match cluster.member("infra2").to_row().unwrap().state.word() {
+                    "running" => Err("it is running".to_owned()),
+                    _ => Ok(()),
+                });
+            }
+
             resume_newest_run(&cluster);
             cluster.wait_until_healthy(3);
             assert_ne!(list_member_ids(&cluster)["infra2"], old["infra2"]);
