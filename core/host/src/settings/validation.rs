@@ -25,7 +25,7 @@ use crate::{SettingEdit, SettingPlace};
 
 /// The releases that the rules were compared with. A later one may have more settings.
 pub(crate) const COMPARED_RELEASES: [Version; 4] =
-    [Version::new(3, 4, 23), Version::new(3, 5, 35), Version::new(3, 6, 16), Version::new(3, 7, 3)];
+    [Version::new(3, 4, 23), Version::new(3, 5, 37), Version::new(3, 6, 18), Version::new(3, 7, 5)];
 
 const HEARTBEAT: &str = "heartbeat-interval";
 const ELECTION: &str = "election-timeout";
