@@ -56,6 +56,8 @@ pub const CHANGED_AUTH_ENTRIES: Version = release(3, 5, 0);
 pub const FIRST_WITHOUT_V2_API: Version = release(3, 6, 0);
 /// Minor version that cannot read the WAL entries that 3.5 wrote about members and versions.
 pub const FIRST_WITHOUT_V2_ENTRIES: Version = release(3, 7, 0);
+/// First release that skips those entries; see `server/internal/legacyv2` in its source.
+pub const FIRST_SKIPPING_V2_ENTRIES: Version = release(3, 7, 4);
 
 /// Returns true if a release is known to send a snapshot of a database whose file was deleted. Earlier ones open the file
 /// again, send empty chunks, and sometimes crash. Source: <https://github.com/etcd-io/bbolt/pull/1057>, which is in

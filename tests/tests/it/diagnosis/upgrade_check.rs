@@ -163,7 +163,7 @@ fn unsupported_flags_prevent_the_upgrade(#[case] version: &str, #[case] next: &s
     assert!(upgradable.restart_with_version("infra1", next).is_err());
 }
 
-/// A member that ran 3.5 starts with 3.7 only after a second start under 3.6.
+/// A member that ran 3.5 starts with 3.7.3 only after a second start under 3.6. The tested release needs none.
 #[rstest]
 #[case::at_once(false)]
 #[case::restarted(true)]
@@ -178,8 +178,10 @@ fn old_wal_entries_prevent_the_upgrade_to_3_7(#[case] once_more: bool) {
     let report = check_upgrade(cluster, "3.7");
     assert_eq!(list_codes(&report, "error").contains(&"old_entries_in_wal".to_owned()), !once_more, "{report}");
     assert_eq!(report["ok"], once_more, "{report}");
-    let started = upgradable.restart_with_version("infra1", "3.7");
-    assert_eq!(started.is_ok(), once_more, "{started:?}");
+
+    let report = check_upgrade(cluster, &find_etcd("3.7").version);
+    assert_eq!(report["ok"], true, "{report}");
+    upgradable.restart_with_version("infra1", "3.7").unwrap();
 }
 
 /// etcd accepts this downgrade, because the cluster version is that of the oldest member.

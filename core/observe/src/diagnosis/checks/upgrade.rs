@@ -54,7 +54,7 @@ pub fn check_upgrade(facts: &ClusterFacts, to: VersionSpec, inspection: &Cluster
     check_cluster(facts, &mut findings);
     if let Some(from) = from {
         if check_distance(view, from, to, &mut findings) {
-            check_minor_upgrade(facts, to.cluster_version(), inspection, &mut findings);
+            check_minor_upgrade(facts, to, inspection, &mut findings);
         }
         check_known_bugs(facts, to, &mut findings);
         check_revocation_lists(facts, to, &mut findings);
@@ -91,7 +91,7 @@ pub fn refuse_version(facts: &ClusterFacts, to: VersionSpec, inspection: &Cluste
     if minor <= from.first_of_minor() {
         check_settings(facts, minor, inspection, &mut findings);
     } else if check_distance(view, from, to, &mut findings) {
-        check_minor_upgrade(facts, minor, inspection, &mut findings);
+        check_minor_upgrade(facts, to, inspection, &mut findings);
         let is_alarm = |found: &ClusterFinding| [Code::ALARM_RAISED, Code::ORPHAN_ALARM].contains(&found.code);
         findings.extend(run_checks(facts).into_iter().filter(is_alarm).map(convert_finding));
     } else {
@@ -185,8 +185,14 @@ fn check_progress(view: &ClusterView, to: VersionSpec) -> Option<Finding> {
 }
 
 /// Checks the rules for an upgrade to a minor version.
-fn check_minor_upgrade(facts: &ClusterFacts, to: Version, inspection: &ClusterInspection, findings: &mut Vec<Finding>) {
+fn check_minor_upgrade(
+    facts: &ClusterFacts,
+    target: VersionSpec,
+    inspection: &ClusterInspection,
+    findings: &mut Vec<Finding>,
+) {
     let view = &facts.view;
+    let to = target.cluster_version();
     for required in releases::REQUIRED_RELEASES.iter().filter(|required| required.to == to) {
         for member in &view.members {
             let Some(version) = member.etcd_version().filter(|version| *version < required.minimum) else { continue };
@@ -209,7 +215,10 @@ fn check_minor_upgrade(facts: &ClusterFacts, to: Version, inspection: &ClusterIn
     }
 
     findings.extend(inspection.auth.as_ref().and_then(check_auth));
-    check_leftovers(facts, to, inspection, findings);
+    // A target without a patch number may stand for any release of its minor version.
+    if target.version < releases::FIRST_SKIPPING_V2_ENTRIES {
+        check_leftovers(facts, to, inspection, findings);
+    }
     check_settings(facts, to, inspection, findings);
 
     let rollback = if to >= releases::FIRST_WITH_DOWNGRADE { "a downgrade" } else { "restoring a snapshot" };

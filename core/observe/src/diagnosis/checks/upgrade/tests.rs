@@ -152,6 +152,8 @@ fn authentication_prevents_a_rolling_upgrade_to_3_5(
 #[case("3.5.35", "3.6", (0, 2, 6), &["!v2_data infra1", "way_back"])]
 #[case("3.5.35", "3.6", (3, 0, 0), &["!v2_data infra1", "way_back"])]
 #[case("3.6.16", "3.7", (0, 0, 4), &["!old_entries_in_wal infra1", "way_back"])]
+#[case("3.6.16", "3.7.3", (0, 0, 4), &["!old_entries_in_wal infra1", "way_back"])]
+#[case("3.6.16", "3.7.4", (0, 0, 4), &["way_back"])]
 #[case("3.6.16", "3.7", (3, 0, 0), &["way_back"])]
 fn leftovers_of_the_v2_api_are_reported(
     #[case] from: &str,
