@@ -345,6 +345,14 @@ impl TestCluster {
         });
     }
 
+    /// Puts a key, and waits until each member has it. After a plain put, only a quorum is known to have it.
+    pub fn put_on_all_members(&self, key: &str, value: &str) {
+        self.run_etcdctl(&["put", key, value]);
+
+        let members = self.sandbox.members().unwrap_or_else(|error| panic!("{error:?}"));
+        self.wait_until_serving(&members.iter().map(|member| member.name()).collect::<Vec<_>>());
+    }
+
     /// Puts a hundred keys in one transaction.
     pub fn put_hundred(&self, value: &str) {
         let puts: String = (0..100).map(|number| format!("put hundred/{number} {value}\n")).collect();

@@ -170,7 +170,7 @@ fn install_restore_run(cluster: &TestCluster) -> String {
     replacements.extend(stored_members.into_iter().zip(members.iter().map(|member| member.replace("infra", ""))));
     install_journal(cluster, RELEASE, RESTORE, &replacements);
 
-    cluster.run_etcdctl(&["put", "/old", "1"]);
+    cluster.put_on_all_members("/old", "1");
     cluster.kill(&MEMBERS);
     new_id
 }

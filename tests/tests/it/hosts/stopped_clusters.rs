@@ -85,7 +85,7 @@ fn writes_of_a_killed_member_are_newer_too() {
 #[test]
 fn member_without_its_data_is_not_started() {
     let cluster = TestCluster::start("3.6", without_tls(3));
-    cluster.run_etcdctl(&["put", "k", "v"]);
+    cluster.put_on_all_members("k", "v");
     cluster.kill(&["infra1", "infra2", "infra3"]);
     cluster.wipe("infra3");
     let error = cluster.call("rolling-restart", json!({ "members": ["infra3"] })).unwrap_err();

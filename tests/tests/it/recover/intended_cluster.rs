@@ -149,7 +149,7 @@ fn removed_members_are_named_and_rejoin() {
 #[test]
 fn new_addresses_of_all_members_need_one_command() {
     let cluster = TestCluster::start("3.5", without_tls(3));
-    cluster.run_etcdctl(&["put", "/old", "v"]);
+    cluster.put_on_all_members("/old", "v");
     cluster.kill(&NAMES);
     let path = cluster.sandbox.directory().join("state.json");
     let mut state: Json = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();

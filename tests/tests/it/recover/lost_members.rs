@@ -15,7 +15,7 @@ const LOST: [&str; 2] = ["infra1", "infra2"];
 /// Interrupts a rebuild without two members before one of its steps.
 fn interrupt_rebuild(step: usize) -> TestCluster {
     let cluster = TestCluster::start("3.5", with_tls(3));
-    cluster.run_etcdctl(&["put", "/key", "v"]);
+    cluster.put_on_all_members("/key", "v");
     cluster.kill(&["infra1", "infra2", "infra3"]);
     let outcome =
         cluster.run_until_crash("sandbox", &["intent"], Some(step), "cluster recover", &json!({ "lost": LOST }));
@@ -77,7 +77,7 @@ fn repeated_rebuild_checks_the_names_and_kills_frozen_members() {
 #[test]
 fn member_that_waits_for_a_quorum_is_not_lost() {
     let cluster = TestCluster::start("3.5", with_tls(3));
-    cluster.run_etcdctl(&["put", "/key", "v"]);
+    cluster.put_on_all_members("/key", "v");
     cluster.kill(&["infra1", "infra2", "infra3"]);
     cluster.call("sandbox break", json!({ "member": "infra1", "how": "restarted" })).unwrap();
     cluster.wait_for_peer_port("infra1");
@@ -164,7 +164,7 @@ fn frozen_members_are_killed_if_they_are_lost() {
 /// Rebuilds the cluster on the third member, which then gets the key `/new`.
 fn rebuild_alone(version: &str) -> TestCluster {
     let cluster = TestCluster::start(version, with_tls(3));
-    cluster.run_etcdctl(&["put", "/key", "v"]);
+    cluster.put_on_all_members("/key", "v");
     cluster.kill(&["infra1", "infra2", "infra3"]);
     cluster.call("cluster recover", json!({ "lost": LOST })).unwrap();
     cluster.run_etcdctl_on("infra3", &["put", "/new", "v"]);
@@ -300,13 +300,13 @@ fn old_disk_beside_corrupt_databases_is_not_the_only_choice() {
     let backup = cluster.sandbox.directory().join("backup.db");
     let data = |name| cluster.member(name).data_dir().join("member");
     let corrupt = || LOST.map(|name| std::fs::write(data(name).join("snap/db"), [0xa5; 32 << 10]).unwrap());
-    cluster.run_etcdctl(&["put", "/key", "v"]);
+    cluster.put_on_all_members("/key", "v");
     cluster.kill(&["infra1", "infra2", "infra3"]);
     assert!(Command::new("cp").arg("-a").arg(data("infra3")).arg(directory.join("old")).status().unwrap().success());
     corrupt();
     let id = cluster.call("cluster recover", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
     cluster.run_etcdctl_on("infra1", &["snapshot", "save", backup.to_str().unwrap()]);
-    cluster.run_etcdctl(&["put", "/new", "v"]);
+    cluster.put_on_all_members("/new", "v");
     cluster.kill(&["infra1", "infra2", "infra3"]);
     corrupt();
     std::fs::remove_dir_all(data("infra3")).unwrap();
