@@ -109,8 +109,8 @@ impl TestStatefulSet {
             let etcdsh = find_program("etcdsh");
             self.copy_program(&etcdsh);
 
-            // The build may need a newer glibc than the node has.
-            let script = r#"mkdir "$1" && cp -L --parents $(ldd "$0" | grep -o '/[^ ]*') "$1""#;
+            // The build may need newer libraries than the node has, and in places that only the loader's cache names.
+            let script = r#"mkdir "$1" && cp -L --parents /etc/ld.so.cache $(ldd "$0" | grep -o '/[^ ]*') "$1""#;
             let libraries = self.node.root_dir(1).join("opt/kit/libraries");
             run_command(self.command("sh").args(["-c", script]).arg(etcdsh).arg(libraries), "").expect("a copy");
             self.run_shell(&format!("{SCRIPTS}/node.sh etcdsh"));
