@@ -2,13 +2,14 @@
 //! planned steps and their outcomes survive a crash of etcdsh or its host. The journal holds IDs, names and revisions,
 //! but never a secret or a value.
 
-use std::fs::{DirBuilder, OpenOptions};
-use std::io::Write;
+use std::fs::{DirBuilder, File, OpenOptions};
+use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::file::{LockedFile, sync_dir};
+use etcdsh_base::random::random_number;
 use etcdsh_base::units::{UtcTimestamp, format_rfc3339};
 use etcdsh_base::value::{Record, Value};
 use etcdsh_client::profile::StoredSelection;
@@ -105,15 +106,7 @@ impl RunJournal {
         };
         DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(failed(&directory))?;
 
-        let id = format!(
-            "{}-{}-{:04x}",
-            format_file_time(),
-            operation.replace(' ', "-"),
-            etcdsh_base::random::random_number() & 0xffff
-        );
-        let path = directory.join(format!("{id}.jsonl"));
-        let mut options = OpenOptions::new();
-        let file = options.append(true).create_new(true).mode(0o600).open(&path).map_err(failed(&path))?;
+        let (id, path, file) = create_with_new_id(&directory, operation)?;
 
         // The name of the file must survive a crash too.
         sync_dir(&directory).map_err(failed(&directory))?;
@@ -164,6 +157,23 @@ impl RunJournal {
     }
 }
 
+/// Creates the file of a journal, and returns it with its ID and its path.
+///
+/// An ID has the time in seconds and four random digits. A script makes dozens of changes in a second, so the first
+/// ID may be taken.
+fn create_with_new_id(directory: &Path, operation: &str) -> Result<(String, PathBuf, File)> {
+    loop {
+        let id = format!("{}-{}-{:04x}", format_file_time(), operation.replace(' ', "-"), random_number() & 0xffff);
+        let path = directory.join(format!("{id}.jsonl"));
+
+        match OpenOptions::new().append(true).create_new(true).mode(0o600).open(&path) {
+            Ok(file) => return Ok((id, path, file)),
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            Err(source) => return Err(JournalFailed { path, source }.into()),
+        }
+    }
+}
+
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("cannot write the journal {}", path.display())]
 #[info(code = "journal_failed")]
@@ -207,6 +217,18 @@ mod tests {
     const INTENT: &str =
         r#"{"time":"t","entry":"intent","number":2,"step":{"action":"defragment","id":"b","reason":"y"}}"#;
     const DONE: &str = r#"{"time":"t","entry":"outcome","number":2,"outcome":"done","detail":"","result":{"freed":5}}"#;
+
+    /// Among this many random numbers of four digits, about 30 pairs are equal.
+    #[test]
+    fn runs_of_the_same_second_get_their_own_journals() {
+        let directory = tempfile::tempdir().unwrap();
+
+        for _ in 0..2000 {
+            create_with_new_id(directory.path(), "put").unwrap();
+        }
+
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 2000);
+    }
 
     #[test]
     fn journal_shows_the_state_of_its_run() {
