@@ -1,16 +1,18 @@
 //! Atomic file writes. Data goes to a part file with a random name in the same directory, readable by its owner only.
 //! The part file is renamed when all data is verified and on disk, and is deleted if anything fails before that. A
-//! killed process leaves its part file behind; the next write in that directory deletes it once it is an hour old.
+//! killed process leaves its part file behind; a later write in that directory deletes it once it is an hour old.
 
+use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use aws_lc_rs::digest::{Context as Digest, SHA256};
+use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, RenameFlags};
 
 use crate::caller_dirs::is_bucket_url;
@@ -22,6 +24,8 @@ use crate::error::{Error, ErrorInfo, Result};
 const TRAILER_LEN: usize = 32;
 /// Time without changes after which an unfinished file counts as abandoned.
 pub const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+/// Time after which a process searches a directory for abandoned part files again.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 /// The page size of etcd's database, and so its length, is a multiple of this.
 const PAGE_SIZE_FACTOR: u64 = 512;
 /// The bytes of a new file that are handed to the disk at a time.
@@ -374,11 +378,30 @@ fn parent_directory(path: &Path) -> &Path {
 /// Deletes abandoned part files in a directory. Locks cannot show which ones are in use, because on many network shares
 /// they are local to a host.
 fn delete_abandoned_part_files(directory: &Path, now: SystemTime) {
+    if !claim_search(directory, Instant::now()) {
+        return;
+    }
+
     for file in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         if file.file_name().to_str().is_some_and(is_part_file_name) && is_abandoned_at(&file.path(), now) {
             delete_part_file(&file.path());
         }
     }
+}
+
+/// Returns true if this process has not searched a directory recently, and notes that it does so now. A search for each
+/// new file would make a copy of many files quadratic.
+fn claim_search(directory: &Path, now: Instant) -> bool {
+    static SEARCHED: Mutex<BTreeMap<PathBuf, Instant>> = Mutex::new(BTreeMap::new());
+
+    let mut searched = SEARCHED.lock();
+    searched.retain(|_, time| now.duration_since(*time) < SEARCH_INTERVAL);
+
+    let is_due = !searched.contains_key(directory);
+    if is_due {
+        searched.insert(directory.to_owned(), now);
+    }
+    is_due
 }
 
 fn is_part_file_name(name: &str) -> bool {
@@ -697,6 +720,15 @@ mod tests {
         save(&directory.path().join("c.db"), false, 700, &snapshot()).unwrap();
         let left = names.map(|name| directory.path().join(name).exists());
         assert_eq!(left, [false, true, true, true]);
+    }
+
+    #[test]
+    fn directory_is_searched_once_in_an_interval() {
+        let directory = tempfile::tempdir().unwrap();
+        let start = Instant::now();
+
+        let times = [start, start + SEARCH_INTERVAL / 2, start + SEARCH_INTERVAL];
+        assert_eq!(times.map(|now| claim_search(directory.path(), now)), [true, false, true]);
     }
 
     #[test]
