@@ -54,7 +54,7 @@ impl CertAuthority {
         validity.set_dates(&mut params);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign];
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let issuer = CertifiedIssuer::self_signed(params, key).expect("an authority");
         CertAuthority { directory: directory.to_owned(), name: name.to_owned(), issuer }
     }
@@ -98,7 +98,7 @@ impl CertAuthority {
             CertificateParams::new(names.collect::<Vec<_>>()).expect("valid names").subject_alt_names;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages.to_vec();
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         let stem = format!("{}-{name}", self.name);
         CertFiles {

@@ -47,7 +47,7 @@ impl TestCa {
 
     fn with(mut params: CertificateParams) -> Self {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.self_signed(&key).unwrap();
         let pem = certificate.pem();
         let der = certificate.der().clone();
@@ -55,7 +55,7 @@ impl TestCa {
     }
 
     fn sign(&self, params: &CertificateParams) -> Certificate {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         Certificate { pem: certificate.pem(), der: certificate.der().clone(), key }
     }

@@ -18,7 +18,9 @@ pub fn build_model(is_for_member: bool) -> Option<CertificateFacts> {
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     }
 
-    CertificateFacts::from_der(params.self_signed(&KeyPair::generate().ok()?).ok()?.der())
+    CertificateFacts::from_der(
+        params.self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok()?).ok()?.der(),
+    )
 }
 
 /// Creates a root CA with a new key.

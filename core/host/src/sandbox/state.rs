@@ -321,8 +321,13 @@ fn key_path(name: &str) -> String {
     format!("certs/{name}.key")
 }
 
+/// Returns a P-256 key, because the handshakes of etcd take much longer with larger curves.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 pub(super) fn create_ca(directory: &Path) -> Result<(), SandboxError> {
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     let certificate = ca_params().self_signed(&key)?;
     write_private(&directory.join(CA_CERT), certificate.pem().as_bytes())?;
     write_private(&directory.join(CA_KEY), key.serialize_pem().as_bytes())
@@ -358,7 +363,7 @@ fn issue_certificate(
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = usages.to_vec();
 
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     let certificate = params.signed_by(&key, &issuer)?;
     write_private(&directory.join(cert_path(name)), certificate.pem().as_bytes())?;
     write_private(&directory.join(key_path(name)), key.serialize_pem().as_bytes())

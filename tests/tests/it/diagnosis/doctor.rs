@@ -110,7 +110,7 @@ pub(crate) fn replace_certificate(directory: &Path, member: &str, days: i64, nam
     };
     (params.not_before, params.not_after) = (date(-300), date(days));
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let own = KeyPair::generate().unwrap();
+    let own = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = params.signed_by(&own, &Issuer::new(ca, key)).unwrap();
     std::fs::write(directory.join(format!("certs/{member}.crt")), certificate.pem()).unwrap();
     std::fs::write(directory.join(format!("certs/{member}.key")), own.serialize_pem()).unwrap();

@@ -101,7 +101,7 @@ fn expired_ca_is_an_error_only_without_a_valid_one() {
 
 #[test]
 fn mismatched_key_names_both_files() {
-    let other = KeyPair::generate().unwrap().serialize_pem();
+    let other = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
     let error = file_error(|directory, tls| tls.key = Some(write(directory, "other.key", &other)));
     check_error(error, "key", "tls_key_mismatch", &["DIR/other.key", "DIR/client.crt"]);
 }
