@@ -48,13 +48,11 @@ impl TextCommand<'static> {
         let entry = matching.max_by_key(|entry| entry.spec.name.len());
         let (params, name_length) = match entry {
             Some(entry) => (list_params(entry), entry.spec.name.split(' ').count()),
-            None => (list_options(catalogue), 0),
+            None if words.first()?.starts_with("--") => (list_options(catalogue), 0),
+            None => return None,
         };
 
         let arguments = parse_arguments(words.get(name_length..)?, &params)?;
-        if entry.is_none() && arguments.is_empty() {
-            return None;
-        }
         Some(TextCommand { entry, arguments })
     }
 }
