@@ -58,6 +58,7 @@ impl TestRun<'_> {
     fn run_stage(&mut self, stage: &Stage) -> Result<()> {
         let started = Instant::now();
         eprintln!("\n==> {}", stage.title());
+        set_timer_slack(stage);
 
         let result = match stage {
             Stage::Setup => {
@@ -236,6 +237,14 @@ impl TestRun<'_> {
         let limit = if has_slow_tests { Duration::MAX } else { LONGEST_SILENCE };
         watchdog::run_tests(cargo, limit, &mut self.output)
     }
+}
+
+/// Lets Linux delay the timers of the parallel tests by up to 1 ms, and gives other stages the default. The Go runtime
+/// of a busy etcd otherwise wakes every 20 µs. Child processes inherit the value.
+fn set_timer_slack(stage: &Stage) {
+    let nanoseconds = if matches!(stage, Stage::Parallel(_)) { "1000000" } else { "0" };
+    // Other systems lack the file, and only take longer.
+    let _ = std::fs::write("/proc/self/timerslack_ns", nanoseconds);
 }
 
 /// Lets clippy compile the workspace, with each warning as an error. `cargo clippy` would check all dependencies a
