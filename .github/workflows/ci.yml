@@ -25,7 +25,7 @@ jobs:
         with:
           # Pull requests read the cache of main. Caches of their own would push it out.
           save-if: ${{ github.ref == 'refs/heads/main' }}
-      - run: .ci/run
+      - run: CARGO_TARGET_DIR="$PWD/target" .ci/run
 
   macos:
     timeout-minutes: 90
