@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_record, with_tls};
+use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_record, wait_until, with_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -40,22 +40,25 @@ fn health_doctor_and_the_dry_run_show_one_diagnosis() {
     let broken = break_cluster("3.5", &[Killed, Frozen, Wiped, CorruptWal, CorruptDatabase]);
     let cluster = &broken.cluster;
     let pids = || broken.cluster.sandbox.member_rows().unwrap().into_iter().map(|it| it.pid);
-    let check = |name: &str| {
-        let result = cluster.call(name, json!({})).unwrap();
-        let text = result.to_string();
-        assert!(text.contains("corrupt_wal") || text.contains("WAL is corrupt"), "{result:#}");
-        result
+    // The frozen member needs the default timeouts, within which a check on a busy host may not read all five disks.
+    let check = |name: &str, corruptions: [&str; 2]| {
+        wait_until(&format!("{name} finds both corruptions"), || {
+            let result = cluster.call(name, json!({})).unwrap();
+            let text = format!("{result:#}");
+            if corruptions.iter().all(|it| text.contains(it)) { Ok(result) } else { Err(text) }
+        })
     };
     let before = pids().collect::<Vec<_>>();
-    let health = check("health");
+
     let states = ["stopped", "frozen", "no_data", "corrupt_wal", "corrupt_database"];
+    let health = check("health", ["corrupt_wal", "corrupt_database"]);
     let dry = broken.recover(json!({ "dry_run": true })).unwrap();
     for (number, state) in (1..).zip(states) {
         assert_eq!(get_row(&health, &format!("infra{number}"))["state"], state, "{health:#}");
         assert!(read_summary(&dry).contains(&format!("infra{number} ({state})")), "{dry:#}");
     }
     assert_eq!((&list_steps(&dry)[..2], pids().collect()), (&["fence_members", "choose_source"][..], before));
-    let findings = check("doctor");
+    let findings = check("doctor", ["WAL is corrupt", "database is corrupt"]);
     let errors: Vec<_> = findings.as_array().unwrap().iter().filter(|it| it["severity"] == "error").collect();
     assert!(
         errors.len() > 1 && errors.iter().all(|it| it["remedy"].to_string().contains("`cluster recover")),
