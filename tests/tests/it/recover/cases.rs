@@ -42,10 +42,14 @@ fn health_doctor_and_the_dry_run_show_one_diagnosis() {
     let pids = || broken.cluster.sandbox.member_rows().unwrap().into_iter().map(|it| it.pid);
     // The frozen member needs the default timeouts, within which a check on a busy host may not read all five disks.
     let check = |name: &str, corruptions: [&str; 2]| {
-        wait_until(&format!("{name} finds both corruptions"), || {
+        wait_until(&format!("{name} ends within its time limits"), || {
             let result = cluster.call(name, json!({})).unwrap();
             let text = format!("{result:#}");
-            if corruptions.iter().all(|it| text.contains(it)) { Ok(result) } else { Err(text) }
+            if text.contains("comparing the data timed out") || text.contains("takes too long for a check") {
+                return Err(text);
+            }
+            assert!(corruptions.iter().all(|it| text.contains(it)), "{text}");
+            Ok(result)
         })
     };
     let before = pids().collect::<Vec<_>>();
