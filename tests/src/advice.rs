@@ -112,8 +112,16 @@ impl Operator<'_> {
         if is_missing { Err("the first row lacks the next step".to_owned()) } else { Ok(()) }
     }
 
+    /// Several sets of machines can make a host too slow for the time limits of a check. It then advises a recovery,
+    /// which tries the start once more, and fails while the fault remains.
     fn check(&mut self) -> String {
-        self.run(1, self.case.check).unwrap_or_else(|screen| screen)
+        let screen = self.run(1, self.case.check).unwrap_or_else(|screen| screen);
+
+        let is_cut_short = screen.lines().any(|line| line.starts_with("warning: ") && line.contains("timed out"));
+        if !is_cut_short {
+            return screen;
+        }
+        self.run(1, &format!("{} --timeout 30s", self.case.check)).unwrap_or_else(|screen| screen)
     }
 
     /// Removes a cause that is beyond etcdsh's reach, once the advice names it.
@@ -137,7 +145,7 @@ impl Operator<'_> {
                 return Ok(Some(plan.unwrap_or_else(|refusal| refusal)));
             }
             for machine in &step.machines {
-                self.run(*machine, &step.line).map_err(|_| format!("`{}` has failed", step.line))?;
+                self.run(*machine, &step.line).map_err(|screen| format!("`{}` has failed: {screen}", step.line))?;
             }
         }
         Ok(None)
