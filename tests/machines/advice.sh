@@ -110,7 +110,8 @@ clear_case() {
     pod) systemctl start kubelet && while pkill -KILL -x etcd || [ -n "$(ctr -n k8s.io tasks ls -q)" ]; do sleep 0.5; done ;;
     *) { systemctl kill -s KILL etcd; systemctl stop etcd; systemctl reset-failed; } 2>/dev/null || true ;;
     esac
-    ! mountpoint -q $data || { mount -o remount,rw $data && umount $data; }
+    # A check that has reached its time limit can leave a process that still reads the disk.
+    ! mountpoint -q $data || { mount -o remount,rw $data && umount --lazy $data; }
     rm -rf {$units,/run/systemd/system}/etcd.service* $tls $data/* /srv/disk/* /var/log/pods/* ~/.config/etcdsh ~/.local/state/etcdsh
     journalctl -q --rotate --vacuum-time=1us
 }
