@@ -303,15 +303,22 @@ pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Result
         }
     }
 
-    let gathered = match read_quickly(ctx, view, &hosts).await {
-        // Without any evidence, such a cluster would pass the check.
-        Err(error) if is_suspect => {
-            let unknown: Vec<_> =
-                drivers.iter().map(|driver| describe_unknown_host(driver, error.to_single_line())).collect();
-            read_quickly(ctx, view, &unknown).await
+    // Without any evidence, a suspect cluster would pass the check. So the check first does without the hosts that do
+    // not serve, whose disks take the time, and only then without all.
+    let mut gathered = read_quickly(ctx, view, &hosts).await;
+    for keeps_serving in [true, false] {
+        let Some(why) = gathered.as_ref().err().filter(|_| is_suspect).map(Error::to_single_line) else { break };
+
+        for (driver, host) in drivers.iter().zip(&mut hosts) {
+            let name = driver.member_name();
+            let serves = view.members.iter().any(|member| member.member.name == name && member.is_serving());
+            if host.view.process != HostProcessState::Unknown && !(keeps_serving && serves) {
+                late_hosts.push(format!("{name} was not diagnosed: {why}"));
+                *host = describe_unknown_host(driver, why.clone());
+            }
         }
-        gathered => gathered,
-    };
+        gathered = read_quickly(ctx, view, &hosts).await;
+    }
     Ok(GatheredEvidence { late_hosts, ..gathered? })
 }
 

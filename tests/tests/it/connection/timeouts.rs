@@ -7,6 +7,7 @@ use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::profile::{Profile, TimeLimits};
+use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
 use etcdsh_core::spec::{OperationEffect, OperationTarget};
 use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::failures::{expect_error, test_profile};
@@ -229,6 +230,29 @@ fn late_diagnosis_is_shown_as_timed_out() {
         let (_, text) = call_with_warnings(&cluster.caller, &profile, "quorum", json!({}));
         assert!(is_late(&text), "{text}");
     });
+}
+
+#[test]
+fn late_disk_of_a_removed_member_hides_no_forced_cluster() {
+    let forced = MemberOptions { flags: vec!["--force-new-cluster".to_owned()], ..MemberOptions::default() };
+    let only = [("infra1".to_owned(), forced)].into();
+    let mut cluster = TestCluster::start("3.6", SandboxOptions { only, ..with_tls(2) });
+
+    // The next start of infra1 would record the same removal.
+    let members = cluster.call("member list", json!({})).unwrap();
+    cluster.remove_with_etcdctl(get_row(&members, "infra2")["member_id"].as_str().unwrap());
+    cluster.wait_until_serving(&["infra1"]);
+
+    let programs = cluster.home().join("hanging");
+    std::fs::create_dir(&programs).unwrap();
+    let stat = "#!/bin/sh\ncase $* in *infra2*) exec sleep 600 ;; esac\ncommand -p stat \"$@\"\n";
+    write_program(&programs.join("stat"), stat);
+    cluster.caller.dirs.programs.insert(0, programs);
+
+    let profile = cluster.profile().with_timeout(Duration::from_secs(10));
+    let (_, text) = call_with_warnings(&cluster.caller, &profile, "health", json!({}));
+    assert!(text.contains("it has force-new-cluster, which has removed infra2"), "{text}");
+    assert!(text.contains("infra2 was not diagnosed") && text.contains("timed out after 15s"), "{text}");
 }
 
 /// Returns a profile in which infra1 runs on this host, and a shell line stands in for ssh to the others.
