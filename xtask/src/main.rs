@@ -16,6 +16,7 @@ mod process;
 mod program_runner;
 mod settings;
 mod setup;
+mod stage_times;
 mod test;
 mod tour;
 mod version;
@@ -27,6 +28,7 @@ use std::process::ExitCode;
 use error::{Error, Result};
 use settings::TaskSettings;
 use setup::SetupScope;
+use stage_times::StageTimes;
 use test::TestPlan;
 
 const USAGE: &str = "\
@@ -64,6 +66,7 @@ environment:
   ETCDSH_CACHE      cache directory; default $XDG_CACHE_HOME/etcdsh or ~/.cache/etcdsh
   ETCDSH_ETCD_DIR   directories with etcd, etcdctl and etcdutl, or with one such directory per version; separated by colons
   ETCDSH_LINT=1     let `test` compile with clippy, so that `ci` can reuse its build, and run the whole models
+  ETCDSH_TIMES      a file in which `setup`, `test` and `ci` collect the times of their stages, for one table
   CI=true           fail if a test would be skipped, and run the whole models";
 
 fn main() -> ExitCode {
@@ -91,8 +94,8 @@ fn run_task(args: &[OsString]) -> Result<()> {
             println!("{USAGE}");
             Ok(())
         }
-        ["setup"] | ["setup", "--for", "test"] => setup::run(&TaskSettings::from_env()?, SetupScope::Ci),
-        ["setup", "--for", "full"] => setup::run(&TaskSettings::from_env()?, SetupScope::Full),
+        ["setup"] | ["setup", "--for", "test"] => run_setup(&TaskSettings::from_env()?, SetupScope::Ci),
+        ["setup", "--for", "full"] => run_setup(&TaskSettings::from_env()?, SetupScope::Full),
         ["setup", name] | ["setup", "--for", name] => setup::on_demand::run(&TaskSettings::from_env()?, name),
         ["install"] => install::run(&TaskSettings::from_env()?, None),
         ["install", "--root", _] => install::run(&TaskSettings::from_env()?, args.last().map(Into::into)),
@@ -109,4 +112,8 @@ fn run_task(args: &[OsString]) -> Result<()> {
         [] => Err(Error::usage_error(&format!("no task given\n\n{USAGE}"))),
         _ => Err(Error::usage_error(&format!("unknown task `{}`\n\n{USAGE}", words.join(" ")))),
     }
+}
+
+fn run_setup(settings: &TaskSettings, scope: SetupScope) -> Result<()> {
+    StageTimes::open(settings.times_file.clone())?.measure("setup", || setup::run(settings, scope))
 }

@@ -26,6 +26,8 @@ pub(crate) struct TaskSettings {
     pub(crate) cluster_variables: Vec<OsString>,
     /// The number of tests that run at once, if the user has chosen it.
     pub(crate) test_threads: Option<OsString>,
+    /// The file in which several tasks collect the times of their stages.
+    pub(crate) times_file: Option<PathBuf>,
     /// Fail if anything cannot be tested.
     pub(crate) ci: bool,
     /// Compile all tests with clippy, so that `test` and `ci` share one build.
@@ -54,6 +56,7 @@ impl TaskSettings {
                 .collect::<Result<_>>()?,
             cluster_variables: env::vars_os().map(|(name, _)| name).filter(|name| selects_cluster(name)).collect(),
             test_threads: set("RUST_TEST_THREADS"),
+            times_file: set("ETCDSH_TIMES").map(PathBuf::from),
             ci: set("CI").is_some_and(|value| value == "true"),
             lints_always: set("ETCDSH_LINT").is_some(),
         })

@@ -13,6 +13,7 @@ use crate::cache::LockedCache;
 use crate::error::{Error, Result};
 use crate::settings::TaskSettings;
 use crate::setup::{self, SetupScope, etcd, format_elapsed};
+use crate::stage_times::StageTimes;
 use crate::workspace::{FIRST_BUILD, cargo_command};
 use crate::{dependencies, docs, package, process};
 
@@ -32,18 +33,19 @@ const TIMING_RUNNER: &str = "target.'cfg(all())'.runner=['env','RUSTC_BOOTSTRAP=
 
 pub(crate) fn run(settings: &TaskSettings, plan: &TestPlan) -> Result<()> {
     let started = Instant::now();
+    let mut times = StageTimes::open(settings.times_file.clone())?;
     let mut run = TestRun { settings, plan, output: String::new() };
 
     let mut result = Ok(());
     for stage in &plan.stages {
-        result = result.and(run.run_stage(stage));
+        result = result.and(times.measure(stage.title(), || run.run_stage(stage)));
         // A failed test must not hide the results of the later stages.
         if result.is_err() && matches!(stage, Stage::Setup | Stage::Lints | Stage::Build) {
-            return result;
+            break;
         }
     }
 
-    eprintln!("\n{}", summary::summarize_run(&run.output));
+    eprintln!("\n{}\n{}", summary::summarize_run(&run.output), times.format_table());
     result.inspect(|()| eprintln!("passed in {}", format_elapsed(started)))
 }
 
