@@ -23,6 +23,7 @@ pub mod event;
 pub mod file;
 pub mod id;
 pub mod key_rows;
+pub mod line_diff;
 pub mod login_program;
 pub mod masking;
 pub mod member;

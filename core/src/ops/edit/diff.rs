@@ -1,14 +1,13 @@
 //! Unified diffs of values.
 
+use etcdsh_base::line_diff::{list_hunks, split_lines};
 use etcdsh_base::units::escape_text;
 use etcdsh_observe::keys::{format_key_count, label_key};
-use similar::TextDiff;
 
 use super::decode_text;
 use crate::ops::prelude::*;
 
-/// After this time, a diff is still correct, but may be longer than necessary.
-const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
+const CONTEXT_LINES: usize = 3;
 /// The limits of a short diff: the number of keys, and the bytes for each.
 const MAX_KEYS: i64 = 50;
 const MAX_BYTES: usize = 8_000;
@@ -38,9 +37,20 @@ fn compare_lines(old: &[u8], new: &[u8]) -> Option<String> {
     let old = decode_text(old)?;
     let new = decode_text(new)?;
     let has_other_end = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
+    let missing_end = if has_other_end { "\n\\ No newline at end of file\n" } else { "\n" };
 
-    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old, new);
-    Some(escape_text(&diff.unified_diff().missing_newline_hint(has_other_end).to_string()))
+    let old = split_lines(old);
+    let new = split_lines(new);
+    let mut shown = String::new();
+    for hunk in list_hunks(&old, &new, CONTEXT_LINES) {
+        shown += &format!("{}\n", hunk.header);
+        for line in hunk.lines {
+            let (sign, text) = line.select(&old, &new);
+            let end = if text.ends_with('\n') { "" } else { missing_end };
+            shown += &format!("{sign}{text}{end}");
+        }
+    }
+    Some(escape_text(&shown))
 }
 
 /// The diff of the first of many keys.

@@ -1,8 +1,8 @@
 //! The unified diff of a file with settings, without its secrets.
 
+use etcdsh_base::line_diff::{list_hunks, split_lines};
 use etcdsh_base::masking::mask_secrets;
 use etcdsh_base::units::escape_text;
-use similar::TextDiff;
 
 use super::text::{BOM, QUOTES};
 use crate::{mask_setting_value, parse_setting_name};
@@ -14,13 +14,11 @@ pub(super) fn format_diff(path: &str, old: &str, new: &str) -> String {
     let new_lines = mask_lines(new);
 
     let mut shown = format!("--- {path}\n+++ {path}\n");
-    let diff = TextDiff::from_lines(old, new);
-    for hunk in diff.unified_diff().context_radius(CONTEXT_LINES).iter_hunks() {
-        shown += &format!("{}\n", hunk.header());
-        for change in hunk.iter_changes() {
-            let in_old = change.old_index().and_then(|at| old_lines.get(at));
-            let line = in_old.or_else(|| new_lines.get(change.new_index()?));
-            shown += &format!("{}{}\n", change.tag(), line.map_or("", String::as_str));
+    for hunk in list_hunks(&split_lines(old), &split_lines(new), CONTEXT_LINES) {
+        shown += &format!("{}\n", hunk.header);
+        for line in hunk.lines {
+            let (sign, text) = line.select(&old_lines, &new_lines);
+            shown += &format!("{sign}{text}\n");
         }
     }
     escape_text(&shown)
