@@ -132,12 +132,14 @@ impl ResultWriter {
             (OutputFormat::Json, ResultData::Value(value)) => self.write_json(out, &value, b"\n")?,
             (OutputFormat::Csv | OutputFormat::Sheet | OutputFormat::Md, ResultData::Value(Value::List(mut items))) => {
                 add_later_columns(&mut items);
-                self.write_rows(out, items.into_iter().map(Ok), false)?;
+                self.write_rows(out, &mut items.into_iter().map(Ok), false)?;
             }
-            (_, ResultData::Value(Value::List(items))) => self.write_rows(out, items.into_iter().map(Ok), false)?,
-            (_, ResultData::Value(value)) => self.write_rows(out, std::iter::once(Ok(value)), false)?,
-            (_, ResultData::Rows(rows)) => self.write_rows(out, rows, false)?,
-            (_, ResultData::LiveRows(rows)) => self.write_live_rows(out, rows)?,
+            (_, ResultData::Value(Value::List(items))) => {
+                self.write_rows(out, &mut items.into_iter().map(Ok), false)?
+            }
+            (_, ResultData::Value(value)) => self.write_rows(out, &mut std::iter::once(Ok(value)), false)?,
+            (_, ResultData::Rows(mut rows)) => self.write_rows(out, rows.as_mut(), false)?,
+            (_, ResultData::LiveRows(mut rows)) => self.write_live_rows(out, rows.as_mut())?,
         }
         Ok(())
     }
@@ -145,7 +147,7 @@ impl ResultWriter {
     /// Returns why a complete result does not fit the format.
     pub fn find_problem<E>(self, data: &ResultData<E>) -> Option<&'static str> {
         let ResultData::Value(value) = data else { return None };
-        match self.write::<()>(&mut io::sink(), ResultData::Value(value.clone())) {
+        match self.write::<E>(&mut io::sink(), ResultData::Value(value.clone())) {
             Err(WriteResultError::Unsuitable(problem)) => Some(problem),
             _ => None,
         }
@@ -154,7 +156,7 @@ impl ResultWriter {
     fn write_rows<E>(
         self,
         out: &mut dyn Write,
-        rows: impl Iterator<Item = Result<Value, E>>,
+        rows: &mut dyn Iterator<Item = Result<Value, E>>,
         is_live: bool,
     ) -> Result<(), WriteResultError<E>> {
         let needs_translation = self.columns.is_none_or(has_messages);
@@ -209,7 +211,7 @@ impl ResultWriter {
     fn write_live_rows<E>(
         self,
         out: &mut dyn Write,
-        rows: impl Iterator<Item = Result<Value, E>>,
+        rows: &mut dyn Iterator<Item = Result<Value, E>>,
     ) -> Result<(), WriteResultError<E>> {
         let mut out = FlushingWriter(out);
         if self.format != OutputFormat::Table {
