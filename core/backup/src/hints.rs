@@ -2,6 +2,7 @@
 //! Messages name them where etcd's history does not reach back far enough.
 
 use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::member::Member;
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_observe::call::data_source::split_point_in_time;
@@ -9,7 +10,6 @@ use etcdsh_observe::local_history::line_file::LineFile;
 use etcdsh_observe::local_history::snapshots::list_saved_snapshots;
 use etcdsh_observe::revision_samples::find_time_of;
 use etcdsh_storage::format::changes::PastLimit;
-use futures_util::future::join_all;
 
 use super::prelude::*;
 use crate::catalog::{BackupCatalog, UnsentEvents};

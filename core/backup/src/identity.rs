@@ -21,6 +21,7 @@ use etcdsh_storage::format::changes::ChangeEvent;
 use etcdsh_storage::format::hashkv::compute_hashkv;
 use etcdsh_storage::format::history_digest::{HistoryDigest, HistoryMatch};
 use etcdsh_storage::format::snapshot_stats::{read_applied_state, read_revision_range};
+use futures_util::future::LocalBoxFuture;
 
 use super::prelude::*;
 use crate::catalog::{BackupCatalog, BackupHistory, list_recorded_sources};
@@ -310,20 +311,22 @@ pub(crate) async fn find_live_log<'l>(
 ///
 /// # Errors
 /// A file cannot be read.
-pub(crate) async fn compare_with_backup(
-    ctx: &CallContext<'_>,
-    snapshot: &Path,
-    old: &BackupFile,
-) -> Result<Option<HistoryMatch>> {
-    let digest = match old.metadata.history.clone() {
-        Some(digest) => digest,
-        None if old.is_plain_file() => {
-            ctx.run_cancellable(read_file(ctx, "folder", &old.path, HistoryDigest::read)).await?
-        }
-        None => return Ok(None),
-    };
-    let found = read_file(ctx, "folder", snapshot, move |new| digest.compare_with(new)).await?;
-    refine_match(ctx, snapshot, old, found).await.map(Some)
+pub(crate) fn compare_with_backup<'a>(
+    ctx: &'a CallContext<'_>,
+    snapshot: &'a Path,
+    old: &'a BackupFile,
+) -> LocalBoxFuture<'a, Result<Option<HistoryMatch>>> {
+    Box::pin(async move {
+        let digest = match old.metadata.history.clone() {
+            Some(digest) => digest,
+            None if old.is_plain_file() => {
+                ctx.run_cancellable(read_file(ctx, "folder", &old.path, HistoryDigest::read)).await?
+            }
+            None => return Ok(None),
+        };
+        let found = read_file(ctx, "folder", snapshot, move |new| digest.compare_with(new)).await?;
+        refine_match(ctx, snapshot, old, found).await.map(Some)
+    })
 }
 
 /// Looks for a difference that the digest of an earlier backup has not shown.

@@ -21,7 +21,7 @@ pub(crate) mod spool;
 mod tests;
 pub(crate) mod writer;
 
-use futures_util::future::try_join_all;
+use etcdsh_base::concurrent::try_join_all;
 use serde::de::DeserializeOwned;
 
 use super::prelude::*;

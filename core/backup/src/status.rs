@@ -1,11 +1,12 @@
 //! What `doctor` knows of the backups of a running cluster.
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::member::ClusterMembership;
 use etcdsh_client::profile::{DefaultLimit, Profile};
 use etcdsh_observe::ClusterView;
 use etcdsh_observe::diagnosis::facts::{BackupFacts, BackupStatus, RecoveryWindow, ValidBackup};
 use etcdsh_observe::view::MemberView;
-use futures_util::future::{join, join_all};
+use futures_util::future::{LocalBoxFuture, join};
 
 use super::prelude::*;
 use crate::attempts::find_last_failure;
@@ -55,85 +56,91 @@ pub(crate) fn select_valid_backups<'b>(
 }
 
 /// Reads the backups of a cluster in a location, and their copies in the other locations of the profile.
-pub async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation, view: &ClusterView) -> BackupFacts {
-    let profile = ctx.require_settings().ok().filter(|profile| location.is_of_profile(profile));
-    let others: Vec<_> = profile
-        .iter()
-        .flat_map(|profile| &profile.backups_also)
-        .map(BackupLocation::parse)
-        .filter(|other| other != location)
-        .collect();
-    let copies = join_all(others.iter().map(|other| read_catalog_within(ctx, other, CHECK_TIMEOUT)));
-    let (mut catalog, copies) = match join(read_catalog_within(ctx, location, CHECK_TIMEOUT), copies).await {
-        (Ok(catalog), copies) => (catalog, copies),
-        (Err(error), _) => return BackupFacts::Unreadable(error.to_single_line()),
-    };
-
-    let now = UtcTimestamp::now();
-    let log = find_own_log(ctx, &catalog, view).await;
-    let own = list_own_backups(&catalog, view, log);
-    let newest = own.iter().copied().find(|backup| is_valid_at(backup, now));
-    let restorable = find_recovery_window(&catalog, log, view, profile, now);
-    let is_recording = restorable.as_ref().is_some_and(RecoveryWindow::is_current);
-    let has_recipients = profile.is_some_and(|profile| !profile.encrypt_to.is_empty());
-
-    // Look for histories with data that the cluster no longer has.
-    let FullestHistory { backup: highest, is_ahead: is_log_ahead } = find_fullest(ctx, &catalog, &own, log, view);
-    let fullest = highest.map(BackupFile::history_id);
-    let mut abandoned = list_abandoned(ctx, &catalog, newest, view).await;
-    let is_ahead =
-        |backup: &BackupFile| view.newest_revision().is_some_and(|current| backup.metadata.revision > current);
-    let may_have_lost = !abandoned.is_empty() || highest.is_some_and(is_ahead) || is_log_ahead;
-    // The history of the newest backup may have been lost as well.
-    if !abandoned.is_empty()
-        && let Some(newest) = newest
-        && is_ahead(newest)
-    {
-        abandoned.push(newest.history_id());
-    }
-
-    let mut status = BackupStatus {
-        last_failure: find_last_failure(ctx.caller_dirs(), location.path()),
-        missing_copies: others
+pub fn read_backup_facts<'a>(
+    ctx: &'a CallContext<'_>,
+    location: &'a BackupLocation,
+    view: &'a ClusterView,
+) -> LocalBoxFuture<'a, BackupFacts> {
+    Box::pin(async move {
+        let profile = ctx.require_settings().ok().filter(|profile| location.is_of_profile(profile));
+        let others: Vec<_> = profile
             .iter()
-            .zip(copies)
-            .filter_map(|(other, copies)| find_missing_copy(&own, log, other, copies, now))
-            .collect(),
-        unencrypted: if has_recipients { list_unencrypted(newest, log, is_recording) } else { Vec::new() },
-        needs_recipients: !has_recipients && catalog.check_plaintext(view.cluster_id).is_err(),
-        damage: list_damage(&catalog, log, view.cluster_id),
-        gaps: describe_gaps(own.iter().copied()),
-        fullest: None,
-        is_log_ahead,
-        abandoned: Vec::new(),
-        complete: Vec::new(),
-        foreign: None,
-    };
-    let newest_time = newest.map(|backup| backup.metadata.timestamp());
-    if newest_time.is_none_or(|time| now.0 - time.0 > BackupFacts::OLD_AGE) {
-        status.foreign = Box::pin(find_foreign_backup(ctx, &catalog, view, newest_time)).await;
-    }
-    let valid = select_valid_backups(own, view.cluster_id, now);
+            .flat_map(|profile| &profile.backups_also)
+            .map(BackupLocation::parse)
+            .filter(|other| other != location)
+            .collect();
+        let copies = join_all(others.iter().map(|other| read_catalog_within(ctx, other, CHECK_TIMEOUT)));
+        let (mut catalog, copies) = match join(read_catalog_within(ctx, location, CHECK_TIMEOUT), copies).await {
+            (Ok(catalog), copies) => (catalog, copies),
+            (Err(error), _) => return BackupFacts::Unreadable(error.to_single_line()),
+        };
 
-    // Unsent events are no backup, but a state to restore must include them.
-    if may_have_lost {
-        let named: BTreeSet<_> = fullest.iter().chain(&abandoned).collect();
-        for message in named.into_iter().filter_map(|id| catalog.describe_move(*id)) {
-            ctx.warn(message);
+        let now = UtcTimestamp::now();
+        let log = find_own_log(ctx, &catalog, view).await;
+        let own = list_own_backups(&catalog, view, log);
+        let newest = own.iter().copied().find(|backup| is_valid_at(backup, now));
+        let restorable = find_recovery_window(&catalog, log, view, profile, now);
+        let is_recording = restorable.as_ref().is_some_and(RecoveryWindow::is_current);
+        let has_recipients = profile.is_some_and(|profile| !profile.encrypt_to.is_empty());
+
+        // Look for histories with data that the cluster no longer has.
+        let FullestHistory { backup: highest, is_ahead: is_log_ahead } = find_fullest(ctx, &catalog, &own, log, view);
+        let fullest = highest.map(BackupFile::history_id);
+        let mut abandoned = list_abandoned(ctx, &catalog, newest, view).await;
+        let is_ahead =
+            |backup: &BackupFile| view.newest_revision().is_some_and(|current| backup.metadata.revision > current);
+        let may_have_lost = !abandoned.is_empty() || highest.is_some_and(is_ahead) || is_log_ahead;
+        // The history of the newest backup may have been lost as well.
+        if !abandoned.is_empty()
+            && let Some(newest) = newest
+            && is_ahead(newest)
+        {
+            abandoned.push(newest.history_id());
         }
-        catalog.add_unsent(ctx, UnsentEvents::All).await;
-    }
 
-    let describe_end = |id| catalog.find_newest_of(id).map(|route| describe_route(&catalog, &route));
-    status.fullest = fullest.and_then(describe_end);
-    status.abandoned = abandoned.into_iter().filter_map(describe_end).collect();
-    if catalog.snapshots.backups.iter().any(|backup| backup.metadata.lacks_revisions) {
-        let complete = catalog.list_complete_states(ctx.caller_dirs(), list_own_backups(&catalog, view, None));
-        status.complete = complete.iter().map(|route| describe_route(&catalog, route)).collect();
-    }
-    status.abandoned.sort_by_key(|end| end.time);
+        let mut status = BackupStatus {
+            last_failure: find_last_failure(ctx.caller_dirs(), location.path()),
+            missing_copies: others
+                .iter()
+                .zip(copies)
+                .filter_map(|(other, copies)| find_missing_copy(&own, log, other, copies, now))
+                .collect(),
+            unencrypted: if has_recipients { list_unencrypted(newest, log, is_recording) } else { Vec::new() },
+            needs_recipients: !has_recipients && catalog.check_plaintext(view.cluster_id).is_err(),
+            damage: list_damage(&catalog, log, view.cluster_id),
+            gaps: describe_gaps(own.iter().copied()),
+            fullest: None,
+            is_log_ahead,
+            abandoned: Vec::new(),
+            complete: Vec::new(),
+            foreign: None,
+        };
+        let newest_time = newest.map(|backup| backup.metadata.timestamp());
+        if newest_time.is_none_or(|time| now.0 - time.0 > BackupFacts::OLD_AGE) {
+            status.foreign = Box::pin(find_foreign_backup(ctx, &catalog, view, newest_time)).await;
+        }
+        let valid = select_valid_backups(own, view.cluster_id, now);
 
-    BackupFacts::Listed { location: location.to_string(), valid, restorable, status: Box::new(status) }
+        // Unsent events are no backup, but a state to restore must include them.
+        if may_have_lost {
+            let named: BTreeSet<_> = fullest.iter().chain(&abandoned).collect();
+            for message in named.into_iter().filter_map(|id| catalog.describe_move(*id)) {
+                ctx.warn(message);
+            }
+            catalog.add_unsent(ctx, UnsentEvents::All).await;
+        }
+
+        let describe_end = |id| catalog.find_newest_of(id).map(|route| describe_route(&catalog, &route));
+        status.fullest = fullest.and_then(describe_end);
+        status.abandoned = abandoned.into_iter().filter_map(describe_end).collect();
+        if catalog.snapshots.backups.iter().any(|backup| backup.metadata.lacks_revisions) {
+            let complete = catalog.list_complete_states(ctx.caller_dirs(), list_own_backups(&catalog, view, None));
+            status.complete = complete.iter().map(|route| describe_route(&catalog, route)).collect();
+        }
+        status.abandoned.sort_by_key(|end| end.time);
+
+        BackupFacts::Listed { location: location.to_string(), valid, restorable, status: Box::new(status) }
+    })
 }
 
 fn list_unencrypted(newest: Option<&BackupFile>, log: Option<&ChangeLog>, is_recording: bool) -> Vec<String> {

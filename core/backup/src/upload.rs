@@ -7,6 +7,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 
 use aws_lc_rs::digest::{Context as Digest, SHA256};
 use etcdsh_base::compression::start_compression;
+use etcdsh_base::concurrent::spawn_blocking;
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::file::to_hex;
 use etcdsh_client::location::Upload;
@@ -151,7 +152,7 @@ pub(crate) async fn send_chunks(
     let (chunks, mut received) = tokio::sync::mpsc::channel(2);
     let sender = ChunkSender { chunks, sum: encoding.changes_bytes().then(|| Digest::new(&SHA256)) };
     let knows_size = !encoding.compresses;
-    let reader = tokio::task::spawn_blocking(move || encode_file(&source, &encoding, sender));
+    let reader = spawn_blocking(move || encode_file(&source, &encoding, sender));
 
     let mut done = 0;
     let mut reported = Instant::now();
@@ -168,5 +169,5 @@ pub(crate) async fn send_chunks(
         }
     }
 
-    Ok(reader.await.map_err(Error::internal)?.map_err(BackupTargetError::Unreadable)?)
+    Ok(reader.await?.map_err(BackupTargetError::Unreadable)?)
 }

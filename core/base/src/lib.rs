@@ -17,6 +17,7 @@ pub mod caller;
 pub mod caller_dirs;
 pub mod codes;
 pub mod compression;
+pub mod concurrent;
 pub mod endpoint;
 pub mod error;
 pub mod event;

@@ -66,8 +66,9 @@ impl<T: Send + 'static> RowStream<T> {
         let cancel = cancel.child_token();
         let stop = cancel.clone().drop_guard();
 
-        let work = produce(PageSender(sender.clone()));
-        tokio::spawn(async move {
+        // With boxed futures, all streams share one kind of task.
+        let work = produce(PageSender(sender.clone())).boxed();
+        let task = async move {
             let end = tokio::select! {
                 biased;
                 () = cancel.cancelled() => match kind {
@@ -78,7 +79,8 @@ impl<T: Send + 'static> RowStream<T> {
             };
             // The reader may be gone, and then needs no end message.
             let _ = sender.send(StreamMessage::End(end)).await;
-        });
+        };
+        tokio::spawn(task.boxed());
 
         match messages.recv().await {
             Some(StreamMessage::End(Err(error))) => Err(error),
@@ -114,12 +116,7 @@ impl<T: Serialize + Send + 'static> RowStream<T> {
             // This borrow makes the closure capture the whole struct. With single fields, `_stop` would be dropped at
             // once and would stop the producer.
             let rows = &mut whole;
-            let message = match rows.first.take() {
-                Some(first) => Some(first),
-                // The front end may read on a thread of the runtime, for example in a closure.
-                None => tokio::task::block_in_place(|| rows.messages.blocking_recv()),
-            };
-            match message {
+            match rows.first.take().or_else(|| rows.messages.blocking_recv()) {
                 Some(StreamMessage::Page(rows)) => Some(Ok(to_page_values(rows))),
                 Some(StreamMessage::End(Ok(()))) => None,
                 Some(StreamMessage::End(Err(error))) => Some(Err(error)),
@@ -174,7 +171,8 @@ impl Iterator for ValueStream {
                 return Some(row);
             }
 
-            match self.pages.next() {
+            // The front end may read on a thread of the runtime, for example in a closure.
+            match tokio::task::block_in_place(|| self.pages.next()) {
                 Some(Ok(page)) => self.ready = page,
                 Some(Err(error)) => {
                     self.done = true;

@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::event::{OperationEvent, StepOutcome};
 use etcdsh_base::id::{ClusterId, MemberId};
@@ -32,7 +33,7 @@ use etcdsh_observe::members::{ObserveDepth, observe_cluster};
 use etcdsh_observe::ready_pods::report_unready_pods;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::view::{ClusterView, MemberView};
-use futures_util::future::join_all;
+use futures_util::future::LocalBoxFuture;
 use tracing::Instrument;
 
 use crate::actions::restore_cluster::ClusterRestore;
@@ -117,81 +118,83 @@ pub async fn run_on_hosts(
 /// # Errors
 /// [`ChangeStopped`], with the report so far, if a step failed or Ctrl-C was pressed; a journal error before anything
 /// was changed; or another change holds the lock.
-pub(crate) async fn execute_plan(
-    ctx: &CallContext<'_>,
+pub(crate) fn execute_plan<'a>(
+    ctx: &'a CallContext<'_>,
     approved: ApprovedPlan,
-    before: &ClusterView,
+    before: &'a ClusterView,
     timeout: Duration,
     closures: HostClosures,
-    restore: Option<&ClusterRestore>,
-) -> Result<ChangeReport> {
-    if let Some(replay) = ctx.replay() {
-        return crate::simulate::replay::apply_plan(replay, ctx, approved.plan(), before, closures);
-    }
+    restore: Option<&'a ClusterRestore>,
+) -> LocalBoxFuture<'a, Result<ChangeReport>> {
+    Box::pin(async move {
+        if let Some(replay) = ctx.replay() {
+            return crate::simulate::replay::apply_plan(replay, ctx, approved.plan(), before, closures);
+        }
 
-    let started = Instant::now();
-    let plan = approved.plan();
-    confirm_plan(ctx, plan, before)?;
-    let journal = RunJournal::create(&ctx.caller_dirs().state, plan.operation)?;
-    let resumes = ctx.resume_state().map(|state| state.run.as_str());
-    // The client of a restore or a recovery has other endpoints than the call.
-    let selection = (ctx.current_profile)().as_ref().map(etcdsh_client::profile::StoredSelection::new);
-    journal.write_entry(JournalEntry::Plan { plan, allow: approved.allowed_codes(), resumes, selection })?;
-    safety_snapshots::record_recipients(ctx, plan, &journal)?;
-    let mut report = ChangeReport::new(plan, before, Some(journal.path()));
+        let started = Instant::now();
+        let plan = approved.plan();
+        confirm_plan(ctx, plan, before)?;
+        let journal = RunJournal::create(&ctx.caller_dirs().state, plan.operation)?;
+        let resumes = ctx.resume_state().map(|state| state.run.as_str());
+        // The client of a restore or a recovery has other endpoints than the call.
+        let selection = (ctx.current_profile)().as_ref().map(etcdsh_client::profile::StoredSelection::new);
+        journal.write_entry(JournalEntry::Plan { plan, allow: approved.allowed_codes(), resumes, selection })?;
+        safety_snapshots::record_recipients(ctx, plan, &journal)?;
+        let mut report = ChangeReport::new(plan, before, Some(journal.path()));
 
-    let end_before_steps = |error: &Error| {
-        let _ = journal.write_entry(JournalEntry::End { ok: false, code: Some(error.code()) });
-    };
-    let acquired = acquire_lock(ctx, before, &approved, restore, journal.run_id(), timeout).await;
-    let lock = acquired.inspect_err(end_before_steps)?;
+        let end_before_steps = |error: &Error| {
+            let _ = journal.write_entry(JournalEntry::End { ok: false, code: Some(error.code()) });
+        };
+        let acquired = acquire_lock(ctx, before, &approved, restore, journal.run_id(), timeout).await;
+        let lock = acquired.inspect_err(end_before_steps)?;
 
-    let mut run = Executor::new(ctx, &approved, before, timeout, closures, restore, lock)?;
-    let is_current = Box::pin(run.check_stops_current(before)).await;
-    if let Err(error) = is_current.inspect_err(end_before_steps) {
-        run.lock.release().await;
-        return Err(error);
-    }
-
-    let outcome = run.run_locked(before, &journal, &mut report).await;
-    let stops = run.lock.read_stops();
-    if run.is_replacing_cluster() {
-        run.lock.let_expire();
-    }
-    run.lock.release().await;
-
-    // Every step is in the journal already, so a missing last line loses nothing.
-    let _ =
-        journal.write_entry(JournalEntry::End { ok: outcome.is_ok(), code: outcome.as_ref().err().map(Error::code) });
-    if run.gate.has_turned_back() {
-        let _ = journal.write_entry(JournalEntry::Undone);
-    }
-
-    // Writes are frequent, and change nothing about the members.
-    let is_quick_write = outcome.is_ok() && plan.only_writes_keys() && started.elapsed() < CURRENT_VIEW_AGE;
-    let is_observed = !is_quick_write && !plan.has_step(|traits| traits.is_on_hosts);
-    let observed = if is_observed { observe_at_end(ctx).await } else { None };
-    let after = observed.clone().unwrap_or_else(|| run.last_view.borrow().clone());
-    report.ok = outcome.is_ok();
-    run.add_final_state(&mut report, &after);
-
-    if let Err(error) = outcome {
-        let error = Box::pin(run.add_situation(error, stops, observed.as_ref())).await;
-        let Some(restore) = restore else { return Err(run.explain_stop(report, &after, error)) };
-
-        restore.delete_copies().await;
-        if run.gate.has_turned_back() {
-            run.encrypt_snapshots(journal, &mut report).await;
+        let mut run = Executor::new(ctx, &approved, before, timeout, closures, restore, lock)?;
+        let is_current = Box::pin(run.check_stops_current(before)).await;
+        if let Err(error) = is_current.inspect_err(end_before_steps) {
+            run.lock.release().await;
             return Err(error);
         }
-        return Err(restore.explain_failure(error, |error| run.explain_stop(report, &after, error)));
-    }
 
-    if restore.is_some() || plan.has_step(|traits| traits.starts_process) {
-        Box::pin(report_unready_pods(ctx, &after)).await;
-    }
-    run.encrypt_snapshots(journal, &mut report).await;
-    Ok(run.summarize_success(report))
+        let outcome = run.run_locked(before, &journal, &mut report).await;
+        let stops = run.lock.read_stops();
+        if run.is_replacing_cluster() {
+            run.lock.let_expire();
+        }
+        run.lock.release().await;
+
+        // Every step is in the journal already, so a missing last line loses nothing.
+        let _ = journal
+            .write_entry(JournalEntry::End { ok: outcome.is_ok(), code: outcome.as_ref().err().map(Error::code) });
+        if run.gate.has_turned_back() {
+            let _ = journal.write_entry(JournalEntry::Undone);
+        }
+
+        // Writes are frequent, and change nothing about the members.
+        let is_quick_write = outcome.is_ok() && plan.only_writes_keys() && started.elapsed() < CURRENT_VIEW_AGE;
+        let is_observed = !is_quick_write && !plan.has_step(|traits| traits.is_on_hosts);
+        let observed = if is_observed { observe_at_end(ctx).await } else { None };
+        let after = observed.clone().unwrap_or_else(|| run.last_view.borrow().clone());
+        report.ok = outcome.is_ok();
+        run.add_final_state(&mut report, &after);
+
+        if let Err(error) = outcome {
+            let error = Box::pin(run.add_situation(error, stops, observed.as_ref())).await;
+            let Some(restore) = restore else { return Err(run.explain_stop(report, &after, error)) };
+
+            restore.delete_copies().await;
+            if run.gate.has_turned_back() {
+                run.encrypt_snapshots(journal, &mut report).await;
+                return Err(error);
+            }
+            return Err(restore.explain_failure(error, |error| run.explain_stop(report, &after, error)));
+        }
+
+        if restore.is_some() || plan.has_step(|traits| traits.starts_process) {
+            Box::pin(report_unready_pods(ctx, &after)).await;
+        }
+        run.encrypt_snapshots(journal, &mut report).await;
+        Ok(run.summarize_success(report))
+    })
 }
 
 /// Lets the user confirm a destructive plan, if the profile demands that.

@@ -48,6 +48,7 @@ use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::replaced_cluster::check_not_replaced;
 use etcdsh_observe::unreachable_cluster::find_other_members;
 use etcdsh_observe::{ClusterView, HostAccess, ObserveDepth, observe_members};
+use futures_util::future::LocalBoxFuture;
 use serde::Serialize;
 
 use crate::actions::restart_hook::HOOK_PARAMS;
@@ -465,80 +466,85 @@ async fn connect_with<'c>(ctx: &'c CallContext<'_>, profile: Profile) -> Result<
 }
 
 /// Adds what every plan needs to the view: the hosts, the interrupted run, and the comparison of the members.
-async fn complete_view(
-    ctx: &CallContext<'_>,
-    view: &mut ClusterView,
-    requirements: Option<&HostRequirements>,
-) -> Result<()> {
-    if let Some(other) = ctx.resume_state()
-        && other.cluster_id != view.cluster_id
-    {
-        return Err(ClusterChanged { planned: other.cluster_id, found: view.cluster_id }.into());
-    }
-    if let Some(cluster) = &ctx.cluster {
-        check_not_replaced(cluster, view)?;
-    }
-    etcdsh_observe::revision_samples::record_revision(ctx.caller_dirs(), view);
+fn complete_view<'a>(
+    ctx: &'a CallContext<'_>,
+    view: &'a mut ClusterView,
+    requirements: Option<&'a HostRequirements>,
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        if let Some(other) = ctx.resume_state()
+            && other.cluster_id != view.cluster_id
+        {
+            return Err(ClusterChanged { planned: other.cluster_id, found: view.cluster_id }.into());
+        }
+        if let Some(cluster) = &ctx.cluster {
+            check_not_replaced(cluster, view)?;
+        }
+        etcdsh_observe::revision_samples::record_revision(ctx.caller_dirs(), view);
 
-    if let Some(HostRequirements { closures, extra_members: names }) = requirements {
-        view.hosting = observe_member_hosts(ctx, view, *closures, names).await?;
-    }
-    wait_until_members_healthy(ctx, view, requirements).await?;
-    add_resume_inputs(view, ctx.resume_state());
-    view.inputs.profile_peer_urls = ctx.require_settings().map(Profile::list_peer_urls).unwrap_or_default();
+        if let Some(HostRequirements { closures, extra_members: names }) = requirements {
+            view.hosting = observe_member_hosts(ctx, view, *closures, names).await?;
+        }
+        wait_until_members_healthy(ctx, view, requirements).await?;
+        add_resume_inputs(view, ctx.resume_state());
+        view.inputs.profile_peer_urls = ctx.require_settings().map(Profile::list_peer_urls).unwrap_or_default();
 
-    let comparison = ctx.run_cancellable(async { Ok(compare_statuses(ctx, view).await) }).await;
-    // Without a majority, no member is known to be worse than another.
-    view.inputs.comparison =
-        comparison.map_err(Error::mark_not_sent)?.filter(|found| found.differing.len() * 2 < view.voters().count());
-    Ok(())
+        let comparison = ctx.run_cancellable(async { Ok(compare_statuses(ctx, view).await) }).await;
+        // Without a majority, no member is known to be worse than another.
+        view.inputs.comparison =
+            comparison.map_err(Error::mark_not_sent)?.filter(|found| found.differing.len() * 2 < view.voters().count());
+        Ok(())
+    })
 }
 
 /// Checks a plan, and executes it unless it is a dry run.
-pub async fn carry_out(
-    ctx: &CallContext<'_>,
+pub fn carry_out<'a>(
+    ctx: &'a CallContext<'_>,
     mut plan: ChangePlan,
     view: ClusterView,
     options: ChangeOptions,
     closures: HostClosures,
     password: Option<PasswordRequest>,
-) -> Result<ChangeReport> {
-    if password.is_some() && plan.actions().any(|action| find_reason_to_skip(&view, action).is_none()) {
-        PasswordRequest::check_endpoints(ctx)?;
-    }
-
-    let diagnosed = plan::refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
-    ctx.run_cancellable(diagnosed).await.map_err(Error::mark_not_sent)?;
-    if !options.dry_run {
-        open_disks_for_starts(ctx, &view, &plan);
-    }
-    plan::hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
-    plan.repeats_checks = true;
-    if options.dry_run {
-        return complete_dry_run(ctx, plan, &view, &options, password).await;
-    }
-
-    let operation = plan.operation;
-    let needs_lock = plan.has_step(|traits| traits.needs_lock) && !options.allow.contains(&RefusalCode::ChangeUnderWay);
-    let approved = match plan::guard::approve_after_catch_up(plan, &view, &options.allow) {
-        // Another change may have taken the member down, so its progress matters more than the refusal.
-        Err(refused) if needs_lock && refused.refusals.iter().any(|refusal| refusal.code.is_temporary()) => {
-            let running = Box::pin(engine::lock::find_running_change(ctx, &view)).await;
-            return Err(running.map_or_else(|| refused.into(), |holder| holder.refuse(operation)));
+) -> LocalBoxFuture<'a, Result<ChangeReport>> {
+    Box::pin(async move {
+        if password.is_some() && plan.actions().any(|action| find_reason_to_skip(&view, action).is_none()) {
+            PasswordRequest::check_endpoints(ctx)?;
         }
-        result => result?,
-    };
 
-    if let Some(request) = password
-        && ctx.replay().is_none()
-        && approved.plan().actions().any(|action| find_reason_to_skip(&view, action).is_none())
-    {
-        // Nothing else sets it, so it is empty here.
-        let _ = ctx.new_password.set(request.read(ctx)?);
-    }
+        let diagnosed = plan::refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
+        ctx.run_cancellable(diagnosed).await.map_err(Error::mark_not_sent)?;
+        if !options.dry_run {
+            open_disks_for_starts(ctx, &view, &plan);
+        }
+        plan::hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
+        plan.repeats_checks = true;
+        if options.dry_run {
+            return complete_dry_run(ctx, plan, &view, &options, password).await;
+        }
 
-    let timeout = options.wait.to_duration().max(Duration::from_secs(1));
-    engine::execute_plan(ctx, approved, &view, timeout, closures, None).await
+        let operation = plan.operation;
+        let needs_lock =
+            plan.has_step(|traits| traits.needs_lock) && !options.allow.contains(&RefusalCode::ChangeUnderWay);
+        let approved = match plan::guard::approve_after_catch_up(plan, &view, &options.allow) {
+            // Another change may have taken the member down, so its progress matters more than the refusal.
+            Err(refused) if needs_lock && refused.refusals.iter().any(|refusal| refusal.code.is_temporary()) => {
+                let running = Box::pin(engine::lock::find_running_change(ctx, &view)).await;
+                return Err(running.map_or_else(|| refused.into(), |holder| holder.refuse(operation)));
+            }
+            result => result?,
+        };
+
+        if let Some(request) = password
+            && ctx.replay().is_none()
+            && approved.plan().actions().any(|action| find_reason_to_skip(&view, action).is_none())
+        {
+            // Nothing else sets it, so it is empty here.
+            let _ = ctx.new_password.set(request.read(ctx)?);
+        }
+
+        let timeout = options.wait.to_duration().max(Duration::from_secs(1));
+        engine::execute_plan(ctx, approved, &view, timeout, closures, None).await
+    })
 }
 
 /// Adds the checks and the predictions that only a dry run needs, and reports it.

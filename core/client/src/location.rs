@@ -18,6 +18,7 @@ use futures_util::future::BoxFuture;
 
 use crate::caller_dirs::{CallerDirs, split_bucket_url};
 use crate::codes;
+use crate::concurrent::spawn_blocking;
 use crate::error::{Error, ErrorInfo, Result};
 use crate::file::{NewFile, PartFileGuard, io_error_code, is_abandoned, is_random_suffix, random_suffix};
 use crate::profile::{Profile, find_object_storage_settings};
@@ -425,7 +426,7 @@ fn report_broken_upload() -> Error {
 }
 
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(Error::internal)?
+    spawn_blocking(work).await?
 }
 
 /// Works on a path in another thread, since a network share may hang.

@@ -34,6 +34,7 @@ mod transaction;
 mod watch;
 mod writer;
 
+use std::any::Any;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -41,13 +42,15 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
-use futures_util::future::join;
+use futures_util::TryFutureExt;
+use futures_util::future::{BoxFuture, join};
 use futures_util::stream::FuturesUnordered;
 use itertools::Itertools;
 use parking_lot::Mutex;
 use tokio::time::timeout_at;
 
 use crate::codes;
+use crate::concurrent::{BoxedOutput, unbox_output};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, ErrorInfo, Result, SendState};
 use crate::id::{ClusterId, MemberId};
@@ -327,9 +330,9 @@ impl Cluster {
     /// No endpoint has listed the members in time.
     pub async fn probe_seeds(&self) -> Result<()> {
         let deadline = Instant::now() + self.limits().for_probe();
-        let ask = |node: Arc<Node>| async move { node.list_unchecked_members(deadline).await };
+        let ask = |node: Arc<Node>| box_response(async move { node.list_unchecked_members(deadline).await });
         let list = self.try_endpoints(self.seed_endpoints(), deadline, &ask).await;
-        let list = list.map_err(AllEndpointsFailed::combine_errors)?;
+        let list: ClusterMembership = unbox_output(list.map_err(AllEndpointsFailed::combine_errors)?)?;
 
         // Several endpoints may lead to several clusters. The call itself selects one.
         if let [only] = self.seed_endpoints() {
@@ -348,7 +351,9 @@ impl Cluster {
             ClusterIdentity::new(Some(cluster_id)).check_cluster_id(node.endpoint(), list.cluster_id)?;
             Ok((node.endpoint().clone(), list))
         };
-        let (endpoint, list) = self.try_endpoints(&self.list_further_endpoints(members), deadline, &ask).await.ok()?;
+        let endpoints = self.list_further_endpoints(members);
+        let response = self.try_endpoints(&endpoints, deadline, &|node| box_response(ask(node))).await.ok()?;
+        let (endpoint, list): (Endpoint, ClusterMembership) = unbox_output(response).ok()?;
 
         self.context.identity.check_cluster_id(&endpoint, cluster_id).ok()?;
         self.accept_members(&list);
@@ -361,23 +366,30 @@ impl Cluster {
     /// All endpoints failed. The error lists each cause.
     pub async fn read_any<T, F, A>(&self, deadline: Instant, ask: A) -> Result<T>
     where
-        A: Fn(Arc<Node>) -> F,
-        F: Future<Output = Result<T>>,
+        A: Fn(Arc<Node>) -> F + Sync,
+        F: Future<Output = Result<T>> + Send,
+        T: Any + Send,
     {
-        let endpoints = self.context.known_endpoints();
-        let is_selected = || self.cluster_id().is_some() && self.find_current_successor().is_none();
-        if self.seed_endpoints().len() < 2 || is_selected() {
-            return self.read_first(&endpoints, deadline, &ask).await;
-        }
+        unbox_output(self.ask_any(deadline, &|node| box_response(ask(node))).await?)
+    }
 
-        // The first endpoint may belong to a member that runs as its own cluster. Its response must be discarded.
-        let (has_switched, answer) =
-            join(self.switch_by_first_responses(deadline), self.read_first(&endpoints, deadline, &ask)).await;
-        match has_switched {
-            Ok(true) => self.read_first(&endpoints, deadline, &ask).await,
-            Ok(false) => answer,
-            Err(error) => answer.and(Err(error)),
-        }
+    fn ask_any<'a>(&'a self, deadline: Instant, ask: &'a AskNode<'_>) -> BoxFuture<'a, Result<BoxedOutput>> {
+        Box::pin(async move {
+            let endpoints = self.context.known_endpoints();
+            let is_selected = || self.cluster_id().is_some() && self.find_current_successor().is_none();
+            if self.seed_endpoints().len() < 2 || is_selected() {
+                return self.ask_in_order(&endpoints, deadline, ask).await;
+            }
+
+            // The first endpoint may belong to a member that runs as its own cluster. Its response must be discarded.
+            let (has_switched, answer) =
+                join(self.switch_by_first_responses(deadline), self.ask_in_order(&endpoints, deadline, ask)).await;
+            match has_switched {
+                Ok(true) => self.ask_in_order(&endpoints, deadline, ask).await,
+                Ok(false) => answer,
+                Err(error) => answer.and(Err(error)),
+            }
+        })
     }
 
     /// Sends a read to the endpoints in order until one succeeds. The next endpoint is tried after a failure, or after
@@ -387,30 +399,43 @@ impl Cluster {
     /// All endpoints failed. The error lists each cause.
     pub async fn read_first<T, F, A>(&self, endpoints: &[Endpoint], deadline: Instant, ask: A) -> Result<T>
     where
-        A: Fn(Arc<Node>) -> F,
-        F: Future<Output = Result<T>>,
+        A: Fn(Arc<Node>) -> F + Sync,
+        F: Future<Output = Result<T>> + Send,
+        T: Any + Send,
     {
-        let before = self.cluster_id();
-        let failed = match self.try_endpoints(endpoints, deadline, &ask).await {
-            Ok(found) => return Ok(found),
-            Err(failed) => failed,
-        };
-
-        // The cluster behind these endpoints may have been replaced.
-        if failed.iter().any(|error| error.code() == codes::CLUSTER_MISMATCH)
-            && self.select_cluster(endpoints, deadline).await.is_ok()
-            && self.cluster_id() != before
-        {
-            return self.try_endpoints(endpoints, deadline, &ask).await.map_err(AllEndpointsFailed::combine_errors);
-        }
-        Err(AllEndpointsFailed::combine_errors(failed))
+        unbox_output(self.ask_in_order(endpoints, deadline, &|node| box_response(ask(node))).await?)
     }
 
-    async fn try_endpoints<T, F, A>(&self, endpoints: &[Endpoint], deadline: Instant, ask: &A) -> Result<T, Vec<Error>>
-    where
-        A: Fn(Arc<Node>) -> F,
-        F: Future<Output = Result<T>>,
-    {
+    fn ask_in_order<'a>(
+        &'a self,
+        endpoints: &'a [Endpoint],
+        deadline: Instant,
+        ask: &'a AskNode<'_>,
+    ) -> BoxFuture<'a, Result<BoxedOutput>> {
+        Box::pin(async move {
+            let before = self.cluster_id();
+            let failed = match self.try_endpoints(endpoints, deadline, ask).await {
+                Ok(found) => return Ok(found),
+                Err(failed) => failed,
+            };
+
+            // The cluster behind these endpoints may have been replaced.
+            if failed.iter().any(|error| error.code() == codes::CLUSTER_MISMATCH)
+                && self.select_cluster(endpoints, deadline).await.is_ok()
+                && self.cluster_id() != before
+            {
+                return self.try_endpoints(endpoints, deadline, ask).await.map_err(AllEndpointsFailed::combine_errors);
+            }
+            Err(AllEndpointsFailed::combine_errors(failed))
+        })
+    }
+
+    async fn try_endpoints(
+        &self,
+        endpoints: &[Endpoint],
+        deadline: Instant,
+        ask: &AskNode<'_>,
+    ) -> Result<BoxedOutput, Vec<Error>> {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let ask = |node: Arc<Node>| {
             let endpoint = node.endpoint().clone();
@@ -435,6 +460,15 @@ impl Cluster {
         }
         answer
     }
+}
+
+/// A read of one member. Its types are hidden, so that the failover is compiled once.
+type AskNode<'a> = dyn Fn(Arc<Node>) -> BoxFuture<'a, Result<BoxedOutput>> + Sync + 'a;
+
+fn box_response<'a, T: Any + Send>(
+    response: impl Future<Output = Result<T>> + Send + 'a,
+) -> BoxFuture<'a, Result<BoxedOutput>> {
+    Box::pin(response.map_ok(|response| Box::new(response) as BoxedOutput))
 }
 
 impl ClusterContext {

@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use http::Uri;
 use http::header::{HeaderValue, PROXY_AUTHORIZATION, USER_AGENT};
-use hyper::body::{Body, Incoming};
+use hyper::body::Incoming;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::client::legacy::{Client, Error as ClientError};
 use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use object_store::client::HttpRequestBody;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
@@ -33,12 +34,12 @@ const MAX_BUFFERED: usize = 8 << 20;
 const MIN_SPEED: u32 = 128 << 10;
 
 /// Sends requests over connections that it keeps open.
-pub(crate) struct Transport<B> {
-    client: Client<Connector, B>,
+pub(crate) struct Transport {
+    client: Client<Connector, HttpRequestBody>,
     proxies: Arc<Matcher>,
 }
 
-impl<B: Body<Data: Send, Error: Into<BoxedError>> + Send + Unpin + 'static> Transport<B> {
+impl Transport {
     pub(crate) fn new(tls: HttpsSetup, proxies: Matcher, timeout: Duration) -> Self {
         let proxies = Arc::new(proxies);
         let connector = Connector { tls: Arc::new(tls), proxies: Arc::clone(&proxies), timeout };
@@ -48,7 +49,10 @@ impl<B: Body<Data: Send, Error: Into<BoxedError>> + Send + Unpin + 'static> Tran
         }
     }
 
-    pub(crate) async fn send(&self, mut request: http::Request<B>) -> Result<http::Response<Incoming>, ClientError> {
+    pub(crate) async fn send(
+        &self,
+        mut request: http::Request<HttpRequestBody>,
+    ) -> Result<http::Response<Incoming>, ClientError> {
         // Within a tunnel, the password of the proxy would reach the storage server.
         if request.uri().scheme_str() == Some("http")
             && let Some(proxy) = self.proxies.intercept(request.uri())

@@ -6,12 +6,12 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use etcdsh_base::caller::CallerContext;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::Result;
 use etcdsh_base::file::to_hex;
 use etcdsh_base::units::escape_word;
 use etcdsh_base::wait::sleep;
 use etcdsh_client::profile::{HostsConfig, ProcessManager, Profile};
-use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 

@@ -28,6 +28,7 @@ use etcdsh_base::error::Result;
 use etcdsh_base::masking::mask_words;
 use etcdsh_base::wait::sleep;
 use etcdsh_client::profile::{DefaultLimit, TimeLimits};
+use futures_util::future::BoxFuture;
 use itertools::Itertools;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::process::{Child, Command};
@@ -447,51 +448,57 @@ impl HostMachine {
         matches!(self.transport, Transport::Local) && !self.sudo
     }
 
-    pub(crate) async fn run(&self, words: &[&str], input: &[u8]) -> Result<CommandOutput, HostError> {
-        if let Transport::Pod { access: Some(shell), .. } = &self.transport
-            && input.is_empty()
-        {
-            let done = time::timeout(self.timeout, Box::pin(shell.run(words, &self.mark))).await;
-            return done.map_err(|_| self.timeout_error(words, self.timeout))?;
-        }
-
-        let passes_new_option = !self.is_old_ssh.load(Ordering::Relaxed);
-        let asks_for_shell = self.sudo && !self.has_narrow_sudo.load(Ordering::Relaxed);
-        let mut command = self.build_command(words)?;
-        let mut child = command.spawn().map_err(io_error(words))?;
-        let stdin = child.stdin.take();
-        let feed = async {
-            if let Some(mut stdin) = stdin {
-                // If the program ends without reading its input, its exit code and error output tell why.
-                let _ = stdin.write_all(input).await;
+    pub(crate) fn run<'a>(
+        &'a self,
+        words: &'a [&'a str],
+        input: &'a [u8],
+    ) -> BoxFuture<'a, Result<CommandOutput, HostError>> {
+        Box::pin(async move {
+            if let Transport::Pod { access: Some(shell), .. } = &self.transport
+                && input.is_empty()
+            {
+                let done = time::timeout(self.timeout, Box::pin(shell.run(words, &self.mark))).await;
+                return done.map_err(|_| self.timeout_error(words, self.timeout))?;
             }
-        };
 
-        let exchange = exchange_limited_io(&mut child, feed, self.output_limit, &|| {});
-        let Ok(exit) = time::timeout(self.timeout, exchange).await else {
-            let _ = child.start_kill();
-            return Err(self.timeout_error(words, self.timeout));
-        };
-        let done = exit.map_err(io_error(words))?;
-        if done.stdout.len() > self.output_limit {
-            return Err(HostError::OutputTooLarge {
-                place: self.machine_name(),
-                command: words.join(" "),
-                limit: self.output_limit,
-            });
-        }
+            let passes_new_option = !self.is_old_ssh.load(Ordering::Relaxed);
+            let asks_for_shell = self.sudo && !self.has_narrow_sudo.load(Ordering::Relaxed);
+            let mut command = self.build_command(words)?;
+            let mut child = command.spawn().map_err(io_error(words))?;
+            let stdin = child.stdin.take();
+            let feed = async {
+                if let Some(mut stdin) = stdin {
+                    // If the program ends without reading its input, its exit code and error output tell why.
+                    let _ = stdin.write_all(input).await;
+                }
+            };
 
-        // In both cases nothing was run: sudo has refused the shell, or ssh has exited before it connected.
-        if asks_for_shell && done.code == SUDO_REFUSED && !done.stdout_text().contains(&format!("{}<", self.mark)) {
-            self.has_narrow_sudo.store(true, Ordering::Relaxed);
-            return Box::pin(self.run(words, input)).await;
-        }
-        if matches!(self.transport, Transport::Ssh(_)) && passes_new_option && is_old_ssh(&done) {
-            self.is_old_ssh.store(true, Ordering::Relaxed);
-            return Box::pin(self.run(words, input)).await;
-        }
+            let exchange = exchange_limited_io(&mut child, feed, self.output_limit, &|| {});
+            let Ok(exit) = time::timeout(self.timeout, exchange).await else {
+                let _ = child.start_kill();
+                return Err(self.timeout_error(words, self.timeout));
+            };
+            let done = exit.map_err(io_error(words))?;
+            if done.stdout.len() > self.output_limit {
+                return Err(HostError::OutputTooLarge {
+                    place: self.machine_name(),
+                    command: words.join(" "),
+                    limit: self.output_limit,
+                });
+            }
 
-        self.extract_output(words, done)
+            // In both cases nothing was run: sudo has refused the shell, or ssh has exited before it connected.
+            if asks_for_shell && done.code == SUDO_REFUSED && !done.stdout_text().contains(&format!("{}<", self.mark)) {
+                self.has_narrow_sudo.store(true, Ordering::Relaxed);
+                return Box::pin(self.run(words, input)).await;
+            }
+            if matches!(self.transport, Transport::Ssh(_)) && passes_new_option && is_old_ssh(&done) {
+                self.is_old_ssh.store(true, Ordering::Relaxed);
+                return Box::pin(self.run(words, input)).await;
+            }
+
+            self.extract_output(words, done)
+        })
     }
 
     /// Returns the command's own exit code and output. Without the marks it has none, whatever the exit code says.

@@ -14,6 +14,7 @@ use std::time::SystemTime;
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::spawn_blocking;
 use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::memory::TMPFS_MAGIC;
@@ -30,6 +31,7 @@ use etcdsh_storage::format::snapshot_stats::read_applied_state;
 use etcdsh_storage::format::storage_error::{self, FileLocation, StorageError, StorageFileError};
 use etcdsh_storage::format::store::{open_store, open_unchecked};
 use etcdsh_storage::format::wal;
+use futures_util::future::LocalBoxFuture;
 
 use crate::call::context::CallContext;
 pub use crate::file_source::fetch::fetch_file;
@@ -114,7 +116,7 @@ pub fn describe_unapplied(count: usize) -> String {
 /// operation itself reports them.
 pub async fn warn_of_unapplied(ctx: &CallContext<'_>, file: &Path) {
     let path = file.to_owned();
-    let description = tokio::task::spawn_blocking(move || {
+    let description = spawn_blocking(move || {
         let database = find_database(&path).ok()?;
         let wal = find_wal(&database)?;
         let applied = read_applied_state(&open_store(&database, Arc::default()).ok()?).ok()?;
@@ -202,8 +204,8 @@ pub async fn run_on_files<T: Send + 'static>(
 ) -> Result<T> {
     let control = Arc::<ReadControl>::default();
     let own = Arc::clone(&control);
-    let task = tokio::task::spawn_blocking(move || work(own));
-    report_progress(ctx, &DatabaseFile::from(&shown), &control, task).await.map_err(Error::internal)?
+    let task = spawn_blocking(move || work(own));
+    report_progress(ctx, &DatabaseFile::from(&shown), &control, task).await?
 }
 
 /// Opens a database file.
@@ -223,8 +225,8 @@ async fn open_and_run<T: Send + 'static>(
     let named_path = named_path.to_owned();
 
     let open_file = move || open(file, control).map_err(|problem| suggest_snapshot(&named_path, problem.into()));
-    let task = tokio::task::spawn_blocking(move || work(&open_file()?));
-    let result = report_progress(ctx, &shown, &stopping.0, task).await.map_err(Error::internal)?;
+    let task = spawn_blocking(move || work(&open_file()?));
+    let result = report_progress(ctx, &shown, &stopping.0, task).await?;
     result.map_err(|error| add_argument(argument, error))
 }
 
@@ -234,30 +236,36 @@ async fn open_and_run<T: Send + 'static>(
 /// # Errors
 /// The directory is not a data directory; the object cannot be fetched; no key matches; the archive is corrupt or too
 /// large; or the disk is full.
-pub async fn locate_database(ctx: &CallContext<'_>, argument: &'static str, named_path: &Path) -> Result<DatabaseFile> {
-    if let Some(database) = ctx.unpacked.find_file(named_path) {
-        return Ok(database);
-    }
+pub fn locate_database<'a>(
+    ctx: &'a CallContext<'_>,
+    argument: &'static str,
+    named_path: &'a Path,
+) -> LocalBoxFuture<'a, Result<DatabaseFile>> {
+    Box::pin(async move {
+        if let Some(database) = ctx.unpacked.find_file(named_path) {
+            return Ok(database);
+        }
 
-    let path = find_database(named_path).map_err(|error| error.for_argument(argument))?;
-    let name_argument = |error: Error| add_argument(argument, error.with_renamed_argument("path", argument));
-    let mut file = Box::pin(fetch_file(ctx, &path)).await.map_err(name_argument)?;
+        let path = find_database(named_path).map_err(|error| error.for_argument(argument))?;
+        let name_argument = |error: Error| add_argument(argument, error.with_renamed_argument("path", argument));
+        let mut file = Box::pin(fetch_file(ctx, &path)).await.map_err(name_argument)?;
 
-    if file.is_wrapped() {
-        let identities = if file.needs_key() { ctx.load_identities()? } else { Identities::default() };
-        let directory = ctx.caller_dirs().state.join("unpacked");
-        let stopping = StopOnDrop::default();
-        let wrapped = file.clone();
-        let control = stopping.read_control();
-        let unpacking = tokio::task::spawn_blocking(move || wrapped.unwrap_content(&identities, &directory, &control));
-        let unpacked = report_progress(ctx, &file, &stopping.0, unpacking).await.map_err(Error::internal)?;
-        file = unpacked.map_err(name_argument)?;
-    }
+        if file.is_wrapped() {
+            let identities = if file.needs_key() { ctx.load_identities()? } else { Identities::default() };
+            let directory = ctx.caller_dirs().state.join("unpacked");
+            let stopping = StopOnDrop::default();
+            let wrapped = file.clone();
+            let control = stopping.read_control();
+            let unpacking = spawn_blocking(move || wrapped.unwrap_content(&identities, &directory, &control));
+            let unpacked = report_progress(ctx, &file, &stopping.0, unpacking).await?;
+            file = unpacked.map_err(name_argument)?;
+        }
 
-    if file.data_path() != path {
-        ctx.unpacked.add_file(file.clone());
-    }
-    Ok(file)
+        if file.data_path() != path {
+            ctx.unpacked.add_file(file.clone());
+        }
+        Ok(file)
+    })
 }
 
 /// Returns the caller's directories for work with copies of a file. For an encrypted file, the state directory is on a
@@ -366,7 +374,7 @@ pub async fn stream_rows<T: Row + Send + 'static>(
         let open_file =
             move || open_store(file, control).map_err(|problem| suggest_snapshot(&named_path, problem.into()));
         let run_work = move || work(&open_file()?, &mut |page| pages.send_page_blocking(page));
-        let result = tokio::task::spawn_blocking(run_work).await.map_err(Error::internal)?;
+        let result = spawn_blocking(run_work).await?;
         result.map_err(|error| add_argument(argument, error))
     });
     report_progress(ctx, &shown, &control, rows).await

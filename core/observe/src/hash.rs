@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::{CallInterrupted, Error, Result};
 use etcdsh_base::id::{MemberId, Revision};
 use etcdsh_base::version::Version;
@@ -19,7 +20,7 @@ use etcdsh_base::wait::{await_response, sleep};
 use etcdsh_base::{choice, codes, record};
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{Cluster, Node, ReadConsistency, StoreHash, name_revision_argument};
-use futures_util::future::join_all;
+use futures_util::future::LocalBoxFuture;
 use itertools::Itertools;
 
 pub(crate) use self::file::compare_file;
@@ -98,43 +99,45 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// All members refuse to hash, or none has that revision.
-pub async fn compare_members(
-    ctx: &CallContext<'_>,
-    cluster: &Arc<Cluster>,
-    view: &ClusterView,
+pub fn compare_members<'a>(
+    ctx: &'a CallContext<'_>,
+    cluster: &'a Arc<Cluster>,
+    view: &'a ClusterView,
     revision: Option<Revision>,
     timeout: Duration,
-    hasher: &MemberHasher,
-) -> Result<HashReport> {
-    let deadline = Instant::now() + timeout;
-    let mut view = view.clone();
-    let mut tries = 1;
-    let mut pause = FIRST_PAUSE;
+    hasher: &'a MemberHasher,
+) -> LocalBoxFuture<'a, Result<HashReport>> {
+    Box::pin(async move {
+        let deadline = Instant::now() + timeout;
+        let mut view = view.clone();
+        let mut tries = 1;
+        let mut pause = FIRST_PAUSE;
 
-    loop {
-        let Some(point) = CommonPoint::find(ctx, cluster, &view, revision, timeout).await else {
-            return Ok(compare_hashes(&view, None, &[]));
-        };
-
-        let answers = hash_voters(ctx, cluster, &view, &point, timeout, hasher);
-        let what = format!("every member has hashed revision {}", point.revision);
-        let answers = await_response(ctx, &what, "each member reads its whole database", answers).await;
-
-        let is_last = tries >= MAX_ATTEMPTS || Instant::now() + pause >= deadline || !point.lacking.is_empty();
-        let may_improve = !point.behind.is_empty() || should_retry(&answers, point.revision, revision.is_some());
-        if is_last || !may_improve {
-            return match find_common_error(&answers, revision.is_some()) {
-                Some(refusal) => Err(name_revision_argument(refusal.clone().into())),
-                None => Ok(compare_hashes(&view, Some(&point), &answers)),
+        loop {
+            let Some(point) = CommonPoint::find(ctx, cluster, &view, revision, timeout).await else {
+                return Ok(compare_hashes(&view, None, &[]));
             };
-        }
 
-        hasher.drop_snapshots();
-        sleep(pause).await;
-        tries += 1;
-        pause *= 2;
-        view = observe_cluster(cluster, ObserveDepth::Status).await?;
-    }
+            let answers = hash_voters(ctx, cluster, &view, &point, timeout, hasher);
+            let what = format!("every member has hashed revision {}", point.revision);
+            let answers = await_response(ctx, &what, "each member reads its whole database", answers).await;
+
+            let is_last = tries >= MAX_ATTEMPTS || Instant::now() + pause >= deadline || !point.lacking.is_empty();
+            let may_improve = !point.behind.is_empty() || should_retry(&answers, point.revision, revision.is_some());
+            if is_last || !may_improve {
+                return match find_common_error(&answers, revision.is_some()) {
+                    Some(refusal) => Err(name_revision_argument(refusal.clone().into())),
+                    None => Ok(compare_hashes(&view, Some(&point), &answers)),
+                };
+            }
+
+            hasher.drop_snapshots();
+            sleep(pause).await;
+            tries += 1;
+            pause *= 2;
+            view = observe_cluster(cluster, ObserveDepth::Status).await?;
+        }
+    })
 }
 
 /// Hashes the voters that respond. They are asked one at a time, because hashing blocks the writes of a member

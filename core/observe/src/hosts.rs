@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::Result;
 use etcdsh_base::member::Member;
 use etcdsh_base::units::ElapsedTime;
 use etcdsh_host::{DataOwner, HostProcessState, HostView, JoinMethod, MemberDriver};
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 
 use crate::call::context::CallContext;
 use crate::prediction::predict_hosts;

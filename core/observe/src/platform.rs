@@ -1,11 +1,11 @@
 //! Recognizes the platform of a call.
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::Result;
 use etcdsh_base::id::Revision;
 use etcdsh_base::units::KeyBytes;
 use etcdsh_client::rpc::{RangeQuery, ReadConsistency};
 use etcdsh_host::platform::{HostChange, Platform, RancherProduct};
-use futures_util::future::join_all;
 
 use crate::call::context::CallContext;
 use crate::keys::KeySelection;

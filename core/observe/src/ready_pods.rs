@@ -1,8 +1,8 @@
 //! Reads whether the pods of a StatefulSet are Ready. The clients of its Service reach only those that are.
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::severity::Severity;
 use etcdsh_host::PodReadiness;
-use futures_util::future::join_all;
 
 use crate::call::context::CallContext;
 use crate::diagnosis::checks::check_pod_ready;

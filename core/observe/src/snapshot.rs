@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use etcdsh_base::concurrent::spawn_blocking;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::file::{FileWriteError, NewFile, SavedFileInfo};
@@ -17,6 +18,7 @@ use etcdsh_base::units::{ByteSize, ElapsedTime, escape_word};
 use etcdsh_base::{codes, record};
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{AlarmKind, Node};
+use futures_util::future::LocalBoxFuture;
 
 use self::form::{SnapshotForm, list_profile_keys};
 use crate::call::context::CallContext;
@@ -94,36 +96,38 @@ pub(crate) const DEFAULT_IDLE: DefaultLimit = DefaultLimit::from_secs(30);
 ///
 /// # Errors
 /// The member cannot send a snapshot, or the snapshot is incomplete. No file is left then.
-pub async fn save_to_file(
-    ctx: &CallContext<'_>,
+pub fn save_to_file<'a>(
+    ctx: &'a CallContext<'_>,
     file: NewFile,
-    path: &Path,
-    source: &MemberView,
+    path: &'a Path,
+    source: &'a MemberView,
     idle: ElapsedTime,
     start: Instant,
-) -> Result<(SavedSnapshot, SavedFileInfo)> {
-    let cluster = ctx.require_cluster()?;
-    let endpoint =
-        source.endpoint.as_ref().ok_or_else(|| MemberNotResponding { member: source.member.display_name() })?;
-    let node = cluster.node(endpoint)?;
-    check_can_send(ctx, source).await?;
+) -> LocalBoxFuture<'a, Result<(SavedSnapshot, SavedFileInfo)>> {
+    Box::pin(async move {
+        let cluster = ctx.require_cluster()?;
+        let endpoint =
+            source.endpoint.as_ref().ok_or_else(|| MemberNotResponding { member: source.member.display_name() })?;
+        let node = cluster.node(endpoint)?;
+        check_can_send(ctx, source).await?;
 
-    // The status in the view may be from before the member had applied the last acknowledged write.
-    let status = cluster.ask_status(&node, cluster.call_deadline()).await?;
-    let (finished, version) = copy_stream(ctx, &node, file, cluster.call_deadline(), idle.to_duration()).await?;
+        // The status in the view may be from before the member had applied the last acknowledged write.
+        let status = cluster.ask_status(&node, cluster.call_deadline()).await?;
+        let (finished, version) = copy_stream(ctx, &node, file, cluster.call_deadline(), idle.to_duration()).await?;
 
-    let saved = SavedSnapshot {
-        path: path.to_string_lossy().into_owned(),
-        size: ByteSize::new(finished.size),
-        file_sha256: finished.sha256.clone(),
-        data_sha256: finished.data_sha256.clone(),
-        revision: status.revision,
-        member_id: source.member.id,
-        member: source.member.display_name(),
-        version: escape_word(if version.is_empty() { &status.version } else { &version }),
-        took: start.elapsed().into(),
-    };
-    Ok((saved, finished))
+        let saved = SavedSnapshot {
+            path: path.to_string_lossy().into_owned(),
+            size: ByteSize::new(finished.size),
+            file_sha256: finished.sha256.clone(),
+            data_sha256: finished.data_sha256.clone(),
+            revision: status.revision,
+            member_id: source.member.id,
+            member: source.member.display_name(),
+            version: escape_word(if version.is_empty() { &status.version } else { &version }),
+            took: start.elapsed().into(),
+        };
+        Ok((saved, finished))
+    })
 }
 
 /// Returns the flag `--compress` if the caller has set it, to true or to false.
@@ -206,7 +210,7 @@ async fn copy_stream(
     let total = data.saturating_add(SHA256_BYTES);
     file.check_free_space(total)?;
 
-    let writer = tokio::task::spawn_blocking(move || {
+    let writer = spawn_blocking(move || {
         while let Some(chunk) = chunks.blocking_recv() {
             file.write(&chunk)?;
         }
@@ -232,9 +236,9 @@ async fn copy_stream(
     }
 
     drop(sender);
-    let file = writer.await.map_err(Error::internal)??;
-    let finished = tokio::task::spawn_blocking(move || file.finish_snapshot(total)).await;
-    Ok((finished.map_err(Error::internal)??, version))
+    let file = writer.await??;
+    let finished = spawn_blocking(move || file.finish_snapshot(total)).await;
+    Ok((finished??, version))
 }
 
 /// The length of the SHA-256 after the announced data.

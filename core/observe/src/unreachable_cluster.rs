@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{Error, Result};
 use etcdsh_base::id::{ClusterId, MemberId, UNKNOWN_CLUSTER};
@@ -13,7 +14,7 @@ use etcdsh_base::wait::sleep;
 use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::Cluster;
 use etcdsh_host::{DataOwner, HostProcessState, MemberDriver, StoredState};
-use futures_util::future::join_all;
+use futures_util::future::LocalBoxFuture;
 
 use crate::call::context::CallContext;
 use crate::hosts::observe_hosts;
@@ -90,44 +91,47 @@ pub async fn advise_start(ctx: &CallContext<'_>, error: Error) -> Error {
 /// Finds the other members before a call, if the endpoints in the profile are unreachable: the members cached by an
 /// earlier run, or else those listed on the members' disks. If none responds, the call itself reports the failure of
 /// its endpoints.
-pub async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
-    let Some(cluster) = &ctx.cluster else { return Ok(()) };
-    cluster.remember_in(&ctx.caller_dirs().state);
-    attach_rebuild_records(cluster, ctx.caller_dirs());
-    if !cluster.known_members().is_empty() {
-        return Ok(());
-    }
+pub fn find_other_members<'a>(ctx: &'a CallContext<'_>) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let Some(cluster) = &ctx.cluster else { return Ok(()) };
+        cluster.remember_in(&ctx.caller_dirs().state);
+        attach_rebuild_records(cluster, ctx.caller_dirs());
+        if !cluster.known_members().is_empty() {
+            return Ok(());
+        }
 
-    let cached = cluster.remembered_members().filter(|list| !cluster.list_further_endpoints(&list.members).is_empty());
-    let hosts = MemberDriver::list_in_profile(cluster.profile(), ctx.caller_dirs());
-    let has_more_hosts = hosts.is_ok_and(|hosts| hosts.len() > cluster.seed_endpoints().len());
-    if cached.is_none() && !has_more_hosts {
-        return Ok(());
-    }
+        let cached =
+            cluster.remembered_members().filter(|list| !cluster.list_further_endpoints(&list.members).is_empty());
+        let hosts = MemberDriver::list_in_profile(cluster.profile(), ctx.caller_dirs());
+        let has_more_hosts = hosts.is_ok_and(|hosts| hosts.len() > cluster.seed_endpoints().len());
+        if cached.is_none() && !has_more_hosts {
+            return Ok(());
+        }
 
-    let scout = async {
-        sleep(FAILOVER_DELAY).await;
-        // The requests of one client share a login, which may be the one that hangs.
-        let client = Cluster::new_after_expiry(cluster.profile().clone())?;
-        reach_other_member(&ctx.with_cluster(client.into()), cached.as_ref(), has_more_hosts).await
-    };
-    let problem = tokio::select! {
-        biased;
-        probed = cluster.probe_seeds() => match probed {
-            Err(error) if needs_other_member(&error) => error.to_single_line(),
-            _ => return Ok(()),
-        },
-        reached = Box::pin(scout) => match reached? {
-            Some(_) => "no endpoint has responded yet".to_owned(),
-            None => return Ok(()),
-        },
-    };
+        let scout = async {
+            sleep(FAILOVER_DELAY).await;
+            // The requests of one client share a login, which may be the one that hangs.
+            let client = Cluster::new_after_expiry(cluster.profile().clone())?;
+            reach_other_member(&ctx.with_cluster(client.into()), cached.as_ref(), has_more_hosts).await
+        };
+        let problem = tokio::select! {
+            biased;
+            probed = cluster.probe_seeds() => match probed {
+                Err(error) if needs_other_member(&error) => error.to_single_line(),
+                _ => return Ok(()),
+            },
+            reached = Box::pin(scout) => match reached? {
+                Some(_) => "no endpoint has responded yet".to_owned(),
+                None => return Ok(()),
+            },
+        };
 
-    if let Some(endpoint) = reach_other_member(ctx, cached.as_ref(), has_more_hosts).await? {
-        let message = format!("{problem}; connected through another member at {endpoint} instead");
-        ctx.warn(message);
-    }
-    Ok(())
+        if let Some(endpoint) = reach_other_member(ctx, cached.as_ref(), has_more_hosts).await? {
+            let message = format!("{problem}; connected through another member at {endpoint} instead");
+            ctx.warn(message);
+        }
+        Ok(())
+    })
 }
 
 /// A rejected certificate or password is a response, and may come from another cluster.

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::try_join_all;
 use etcdsh_base::error::Result;
 use etcdsh_base::id::MemberId;
 use etcdsh_base::units::KeyBytes;
 use etcdsh_client::rpc::{Cluster, Node, ReadConsistency, find_reader};
 use etcdsh_storage::format::prefix::KeyGrouping;
 use etcdsh_storage::format::schema::KeyAccess;
-use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use self::counter::WriteCounter;

@@ -142,7 +142,7 @@ async fn run_entry(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) 
     }
 
     // After Ctrl-C the operation reports how far it got.
-    ctx.cancel.run_until_cancelled(Box::pin(find_other_members(ctx))).await.transpose()?;
+    ctx.cancel.run_until_cancelled(find_other_members(ctx)).await.transpose()?;
 
     let uses_history = uses_history(entry, &args);
     if uses_history {

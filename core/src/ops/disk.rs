@@ -2,6 +2,7 @@
 
 mod test_file;
 
+use etcdsh_base::concurrent::spawn_blocking;
 use etcdsh_base::wait::{await_response, sleep};
 
 use self::test_file::{DiskTestFile, MAX_WRITES, WRITE_SIZE};
@@ -105,8 +106,7 @@ impl Operation for DiskTest {
         }
 
         let path = directory.clone();
-        let file =
-            tokio::task::spawn_blocking(move || DiskTestFile::create(&path)).await.map_err(Error::internal)??;
+        let file = spawn_blocking(move || DiskTestFile::create(&path)).await??;
         let file = Arc::new(file);
 
         let mut times = await_response(ctx, "the test ends", "writing", time_writes(&file, duration)).await?;
@@ -150,12 +150,12 @@ async fn time_writes(file: &Arc<DiskTestFile>, duration: Duration) -> Result<Vec
     let mut times = Vec::new();
     loop {
         let shared = Arc::clone(file);
-        let write = tokio::task::spawn_blocking(move || shared.time_write());
+        let write = spawn_blocking(move || shared.time_write());
 
         // A write that hangs counts with the time that it has taken so far.
         let patience = time_left() + STALL;
         let took = match tokio::time::timeout(patience, write).await {
-            Ok(finished) => finished.map_err(Error::internal)??,
+            Ok(finished) => finished??,
             Err(_) => patience,
         };
         times.push(took);

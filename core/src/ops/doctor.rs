@@ -218,7 +218,7 @@ async fn examine_with_focus(
             return Ok(ClusterExamination { findings, facts: None, reading });
         }
     };
-    Box::pin(etcdsh_observe::unreachable_cluster::find_other_members(ctx)).await?;
+    etcdsh_observe::unreachable_cluster::find_other_members(ctx).await?;
 
     let location = if focus == SampleFocus::Health { settings.backups.as_deref() } else { None };
     let read_own_backups = async |view: &ClusterView| read_backups(ctx, location, view).await;
@@ -471,7 +471,7 @@ pub(super) async fn read_backups(
 ) -> BackupFacts {
     match directory {
         Some(directory) if view.cluster_id != UNKNOWN_CLUSTER => {
-            Box::pin(read_backup_facts(ctx, &BackupLocation::parse(directory), view)).await
+            read_backup_facts(ctx, &BackupLocation::parse(directory), view).await
         }
         _ => BackupFacts::NoLocation,
     }

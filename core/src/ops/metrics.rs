@@ -1,9 +1,9 @@
 //! The operation `metrics`.
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_observe::diagnosis::facts::metrics_source::read_all_metrics;
 use etcdsh_observe::diagnosis::metrics::MemberMetrics;
 use etcdsh_observe::members::observe_servers;
-use futures_util::future::join_all;
 use itertools::Itertools;
 
 use super::prelude::*;

@@ -8,12 +8,12 @@ mod target;
 mod tls_files;
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::{join_all, try_join_all};
 use etcdsh_client::profile::{Profile, ProfileDraft, SettingList, check_ssh_destination};
 use etcdsh_host::discovery::{DiscoveryError, EtcdStarter, FoundEtcd, NodeEtcds, is_enabled};
 use etcdsh_host::with_container_lookup;
 use etcdsh_observe::call::data_source::ClusterFailure;
 use etcdsh_observe::unreachable_cluster::is_no_response;
-use futures_util::future::{join_all, try_join_all};
 
 use super::prelude::*;
 use members::{HostCheck, InitMemberRow, describe_member, explain_new_peer_urls, test_host};

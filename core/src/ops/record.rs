@@ -1,6 +1,7 @@
 //! The operation `record`.
 
 use etcdsh_backup::recorded::record_backups;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::file::NewFile;
 use etcdsh_change::actions::{DefragmentMember, RestartMember, StartMember, StopMember};
 use etcdsh_change::plan::access::{USERS_AND_ROLES, observe_access, observe_lockout};
@@ -15,7 +16,7 @@ use etcdsh_observe::hash::{MemberHasher, NeededMember, may_scan_keys};
 use etcdsh_observe::replay::{RECORDING_FORMAT, Recording};
 use etcdsh_observe::{HostAccess, observe_hosts};
 use etcdsh_storage::format::prefix::KeyGrouping;
-use futures_util::future::{join_all, join4};
+use futures_util::future::join4;
 use tokio::time::timeout;
 
 use crate::ops::defrag::{COPY_SPEED, find_copy_speed};

@@ -19,6 +19,7 @@ mod root_password;
 mod round;
 
 use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_change::engine::lock::find_host_holder;
 use etcdsh_change::plan::root_password::find_reset_capability;
 use etcdsh_change::recovery::planner::KnownState;
@@ -28,7 +29,6 @@ use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::serving_pods::open_unless_serving;
 use etcdsh_observe::state::cluster_choice::JoiningMember;
 use etcdsh_observe::state::gather::EvidenceDepth;
-use futures_util::future::join_all;
 use itertools::Itertools;
 
 pub use self::arguments::check_source_usable;

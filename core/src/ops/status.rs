@@ -1,5 +1,6 @@
 //! The operations that show the state of the members: `status`, `health` and `quorum`.
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::severity::Severity;
 use etcdsh_base::units::ShareOfWhole;
@@ -23,7 +24,7 @@ use etcdsh_observe::ready_pods::report_unready_pods;
 use etcdsh_observe::state::{MemberState, RECOVER_ADVICE};
 use etcdsh_observe::unreachable_cluster::{add_known_rows, is_no_response, observe_with_hosts, prove_lost_quorum};
 use etcdsh_observe::view::{MemberRole, MemberVerdict, shorten_failure};
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 
 use super::change::running::{defer_repairs, find_change_on_hosts, show_running_change};
 use super::change::unfinished::warn_of_unfinished;

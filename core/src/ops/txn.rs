@@ -2,6 +2,7 @@
 
 mod clauses;
 
+use etcdsh_base::concurrent::try_join_all;
 use etcdsh_change::ChangeOptions;
 use etcdsh_change::actions::{ApplyTransaction, EditKeys};
 use etcdsh_change::plan::keys::{find_use_by_value, refuse_kubernetes_key, refuse_unexpected_count};
@@ -9,7 +10,6 @@ use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::{KeyEdit, KeyTransaction};
 use etcdsh_observe::keys::{NAMED_KEYS, ObservedKeys, PARALLEL_READS, label_key};
 use etcdsh_observe::view::to_i64;
-use futures_util::future::try_join_all;
 use itertools::Itertools;
 
 use self::clauses::{ComparisonFields, PutFields, TxnClause};

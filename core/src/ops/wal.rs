@@ -1,5 +1,6 @@
 //! The operation `wal list`.
 
+use etcdsh_base::concurrent::spawn_blocking;
 use etcdsh_storage::format::wal::{RecordUsage, WalSegment, WalSnapshotRecord, WalSummary, summarize_wal};
 
 use super::prelude::*;
@@ -125,7 +126,7 @@ impl Operation for WalList {
         };
 
         let path = wal.clone();
-        let summary = tokio::task::spawn_blocking(move || summarize_wal(&path)).await.map_err(Error::internal)?;
+        let summary = spawn_blocking(move || summarize_wal(&path)).await?;
         let summary = summary.map_err(|problem| Error::from(problem).for_argument("folder"))?;
         Ok(build_wal_report(&wal, &summary))
     }

@@ -6,6 +6,7 @@
 
 use aws_lc_rs::digest::{Context, SHA256};
 use chrono::{DateTime, NaiveDateTime};
+use etcdsh_base::concurrent::spawn_blocking;
 use etcdsh_base::file::to_hex;
 use etcdsh_observe::file_source::fetch::fetch_object;
 use etcdsh_storage::format::archive::DatabaseFile;
@@ -313,7 +314,7 @@ impl LogSegment {
             Ok(true)
         };
 
-        match tokio::task::spawn_blocking(check).await.map_err(Error::internal)? {
+        match spawn_blocking(check).await? {
             Ok(true) => Ok(()),
             Ok(false) => Err(self.report_corrupt("the segment does not match its SHA-256")),
             Err(error) => Err(self.report_corrupt(format!("cannot read the segment: {error}"))),

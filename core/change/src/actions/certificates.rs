@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::id::MemberId;
@@ -13,7 +14,6 @@ use etcdsh_host::tls_files::TlsHost;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::view::{ClusterView, MemberView};
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::actions::recover_cluster::predict_quorum;

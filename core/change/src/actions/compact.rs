@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::{Error, Result};
 use etcdsh_base::id::Revision;
 use etcdsh_base::units::KeyBytes;
@@ -13,7 +14,6 @@ use etcdsh_client::rpc::{Cluster, RangeQuery, ReadConsistency};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::keys::KeySelection;
 use etcdsh_observe::view::{ClusterView, MemberView};
-use futures_util::future::join_all;
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 

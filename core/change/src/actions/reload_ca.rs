@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::Result;
 use etcdsh_base::id::MemberId;
 use etcdsh_base::severity::Severity;
@@ -18,7 +19,6 @@ use etcdsh_observe::diagnosis::checks::check_tls;
 use etcdsh_observe::diagnosis::facts::{ClusterFacts, PeerPort, client_port, parse_peer_urls, probe_peer_url};
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::view::{ClusterView, MemberView};
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::PlanStep;

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::event::OperationEvent;
@@ -34,7 +35,6 @@ use etcdsh_observe::{file_source, revision_samples};
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::storage_error::{StorageError, StorageFileError};
 use etcdsh_storage::restore::{RestoreSpec, raise_revision, restore_data_dir};
-use futures_util::future::join_all;
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 

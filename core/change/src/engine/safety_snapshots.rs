@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use etcdsh_base::error::{Error, Result};
+use etcdsh_base::concurrent::spawn_blocking;
+use etcdsh_base::error::Result;
 use etcdsh_base::file::{FileWriteError, NewFile};
 use etcdsh_base::units::ByteSize;
 use etcdsh_base::value::{Record, Value};
@@ -124,7 +125,7 @@ async fn encrypt_file(path: &Path, recipients: Recipients) -> Result<Record> {
         let size = copy().map_err(|source| FileWriteError::from_io("write", new.path(), source))?.len();
         new.finish().map(|()| ByteSize::new(size))
     };
-    let size = tokio::task::spawn_blocking(write).await.map_err(Error::internal)??;
+    let size = spawn_blocking(write).await??;
 
     let sum = Value::from(hash_file(&to).await.map_err(|source| FileWriteError::from_io("read", &to, source))?);
     let path = Value::from(&*to.to_string_lossy());

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::{ErrorInfo, Result, SendState};
 use etcdsh_base::id::MemberId;
 use etcdsh_base::units::{UtcTimestamp, escape_word, format_seconds};
@@ -13,7 +14,6 @@ use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::view::ClusterView;
-use futures_util::future::join_all;
 
 use super::Executor;
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::Error;
 use etcdsh_base::screen::join_with_and;
 use etcdsh_base::units::escape_word;
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_host::HostProcessState;
 use etcdsh_observe::view::ClusterView;
-use futures_util::future::join_all;
 
 use super::left_stopped::{LeftStopped, suggest_start};
 use super::{Executor, describe_health};

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::units::escape_word;
 use etcdsh_host::{DataOwner, KeptSettings};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::hosts::find_driver;
-use futures_util::future::join_all;
 
 use super::Executor;
 use crate::actions::{AwaitHealthy, ChangeAction, MemberSelector};

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::Result;
 use etcdsh_base::wait::sleep;
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_host::DataOwner;
 use etcdsh_observe::call::context::CallContext;
-use futures_util::future::join_all;
 
 use super::MemberGate;
 use crate::engine::RunningStep;

@@ -1,13 +1,13 @@
 //! Keeps a member from using or getting data on the mount point of its disk. The disk may have newer ones, and would
 //! hide the others once it is mounted.
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::{ErrorInfo, Result, SendState};
 use etcdsh_base::units::escape_word;
 use etcdsh_host::{MemberDriver, UnmountedDisk};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::state::evidence::MemberEvidence;
-use futures_util::future::join_all;
 
 /// A member whose disk is not mounted.
 pub(crate) struct UnmountedMember<'m> {

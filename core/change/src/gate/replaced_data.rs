@@ -11,13 +11,13 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::{Error, Result};
 use etcdsh_base::units::escape_word;
 use etcdsh_host::{DataOwner, MemberDriver, WalChecksum};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::local_history::runs::RaftLogEnd;
 use etcdsh_storage::format::wal::RaftLog;
-use futures_util::future::join_all;
 
 use super::StopScope;
 use crate::actions::restore_cluster::{ClusterRestore, RestoreMember};

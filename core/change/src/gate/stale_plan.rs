@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::id::{ClusterId, MemberId};
 use etcdsh_base::units::escape_word;
 use etcdsh_host::DataOwner;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::view::ClusterView;
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 
 use crate::ChangePlan;
 use crate::actions::predict_after;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use etcdsh_base::concurrent::spawn_blocking;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::file::StagingDir;
@@ -427,7 +428,7 @@ async fn compare_hash(ctx: &CallContext<'_>, view: &ClusterView, user: &UserCred
         let is_right = bcrypt::verify(user.password.expose_secret(), &hash).map_err(Error::internal)?;
         Ok(if is_right { LoginCheck::Accepted } else { LoginCheck::WrongPassword })
     };
-    let checked = tokio::task::spawn_blocking(compare).await.map_err(Error::internal)?;
+    let checked = spawn_blocking(compare).await?;
     drop(directory);
     checked
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::id::MemberId;
 use etcdsh_base::masking::mask_value;
@@ -16,7 +17,6 @@ use etcdsh_observe::call::script::SimulatedPrograms;
 use etcdsh_observe::hosts::{add_join_urls, find_driver, observe_hosts_except};
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::view::{ClusterView, HostAccess, MemberRole, MemberView};
-use futures_util::future::join_all;
 
 use crate::ChangePlan;
 use crate::actions::ChangeAction;

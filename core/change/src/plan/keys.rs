@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use etcdsh_base::args::BadArgument;
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::try_join_all;
 use etcdsh_base::error::{ErrorInfo, Result, SendState};
 use etcdsh_base::id::Revision;
 use etcdsh_base::units::{KeyBytes, quote_argument};
@@ -22,7 +23,6 @@ use etcdsh_storage::kube::storage_key::{
     prefix_of_kube_system,
 };
 use etcdsh_storage::kube::stored_value::StoredValue;
-use futures_util::future::try_join_all;
 
 use crate::engine::lock::LOCK_KEY;
 use crate::simulate::predicted_steps::predict_keys;

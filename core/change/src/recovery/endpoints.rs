@@ -1,6 +1,7 @@
 //! What the endpoints show where the profile has no hosts, or these cannot be read.
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::Result;
 use etcdsh_base::member::ClusterMembership;
 use etcdsh_client::rpc::Cluster;
@@ -8,7 +9,7 @@ use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact, is_tls_failure};
 use etcdsh_observe::state::gather::{GatheredEvidence, ask_endpoints, probe_peer};
 use etcdsh_observe::view::{ClusterView, quorum_of};
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use itertools::Itertools;
 
 use super::planner::{LoneMember, RecoveryRequest};

@@ -15,6 +15,7 @@ use etcdsh_storage::format::repair::{ClusterIdentity, DiskSurvey, RepairMethod, 
 use etcdsh_storage::format::schema::ClusterRecords;
 use etcdsh_storage::format::snap::SnapFile;
 use etcdsh_storage::format::wal::WalScan;
+use futures_util::future::LocalBoxFuture;
 
 /// The time that etcd gets for a small database and a short WAL, unless the call has a limit for its steps.
 pub const APPLY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -108,44 +109,47 @@ pub struct LaterEntries<'p> {
 ///
 /// # Errors
 /// A file cannot be read or written, or etcd failed.
-pub async fn save_with_later_entries(
-    ctx: &CallContext<'_>,
-    parts: SnapshotParts<'_>,
-    file: &Path,
-) -> Result<SavedDatabase> {
-    let SnapshotParts { base, is_temporary, later, mut identity } = parts;
-    // With the same name in each run, the next one removes what a killed one has left.
-    let staging = StagingDir::create_beside(&file.with_file_name("rebuilt"))?;
+pub fn save_with_later_entries<'a>(
+    ctx: &'a CallContext<'_>,
+    parts: SnapshotParts<'a>,
+    file: &'a Path,
+) -> LocalBoxFuture<'a, Result<SavedDatabase>> {
+    Box::pin(async move {
+        let SnapshotParts { base, is_temporary, later, mut identity } = parts;
+        // With the same name in each run, the next one removes what a killed one has left.
+        let staging = StagingDir::create_beside(&file.with_file_name("rebuilt"))?;
 
-    let directory = staging.path().to_owned();
-    let entries = later.as_ref().map(|later| (later.wal.to_owned(), later.indexes.clone()));
-    let prepare = move |image: &BoltFile| {
-        let replay = ReplayDir::create(&directory, image, is_temporary)?;
-        let mut seconds = image.file_length() / BYTES_PER_SECOND;
-        if let Some((wal, indexes)) = entries {
-            let mut scan = WalScan::read(&wal, image.read_control())?;
-            scan.end = *indexes.end();
-            if identity.is_none() {
-                identity = Some(ClusterIdentity::find(&ClusterRecords::read_unchecked(image)?, None, &scan)?);
+        let directory = staging.path().to_owned();
+        let entries = later.as_ref().map(|later| (later.wal.to_owned(), later.indexes.clone()));
+        let prepare = move |image: &BoltFile| {
+            let replay = ReplayDir::create(&directory, image, is_temporary)?;
+            let mut seconds = image.file_length() / BYTES_PER_SECOND;
+            if let Some((wal, indexes)) = entries {
+                let mut scan = WalScan::read(&wal, image.read_control())?;
+                scan.end = *indexes.end();
+                if identity.is_none() {
+                    identity = Some(ClusterIdentity::find(&ClusterRecords::read_unchecked(image)?, None, &scan)?);
+                }
+                seconds += replay.write_requests(&scan, &indexes)? / REQUESTS_PER_SECOND;
             }
-            seconds += replay.write_requests(&scan, &indexes)? / REQUESTS_PER_SECOND;
-        }
-        Ok((replay, identity, Duration::from_secs(seconds)))
-    };
-    let (replay, identity, more_time) = create_from_file(ctx, "source", base, prepare).await?;
+            Ok((replay, identity, Duration::from_secs(seconds)))
+        };
+        let (replay, identity, more_time) = create_from_file(ctx, "source", base, prepare).await?;
 
-    if let Some(later) = later {
-        let mut applied = Err(Error::internal("there is no etcd to apply the WAL"));
-        for program in &later.programs {
-            applied = program.apply_log(ctx, staging.path(), later.timeout + more_time).await;
-            if applied.is_ok() {
-                break;
+        if let Some(later) = later {
+            let mut applied = Err(Error::internal("there is no etcd to apply the WAL"));
+            for program in &later.programs {
+                applied = program.apply_log(ctx, staging.path(), later.timeout + more_time).await;
+                if applied.is_ok() {
+                    break;
+                }
             }
+            applied?;
+            replay.confirm_applied()?;
         }
-        applied?;
-        replay.confirm_applied()?;
-    }
 
-    let to = file.to_owned();
-    run_on_files(ctx, &replay.database(), move |control| replay.save_snapshot(identity.as_ref(), &to, control)).await
+        let to = file.to_owned();
+        run_on_files(ctx, &replay.database(), move |control| replay.save_snapshot(identity.as_ref(), &to, control))
+            .await
+    })
 }

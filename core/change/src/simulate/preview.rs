@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::units::escape_word;
 use etcdsh_client::rpc::ReadConsistency;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::view::{ClusterView, HostAccess, MemberView};
-use futures_util::future::{join_all, join3};
+use futures_util::future::join3;
 
 use crate::engine::lock::{find_key_holder, find_running_change};
 use crate::engine::shutdowns::{ShutdownTiming, list_shutdowns};

@@ -30,6 +30,7 @@
 //! seen serving after the run. That holds for an unreadable WAL, and for the disks of lost members. A host that cannot
 //! say whose data it has is skipped here; the gate reads it again before it replaces those data.
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::id::ClusterId;
 use etcdsh_base::units::UtcTimestamp;
@@ -42,7 +43,6 @@ use etcdsh_observe::revision_samples::find_last_sample;
 use etcdsh_observe::serving_pods::open_unless_serving;
 use etcdsh_observe::{ClusterView, ObserveDepth, observe_cluster};
 use etcdsh_storage::format::wal::{RaftLog, list_unapplied_writes};
-use futures_util::future::join_all;
 use serde::Deserialize;
 
 use super::parse_actions;

@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use chrono::{DateTime, Utc};
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, Method};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer, Checksum};
 use object_store::client::{HttpRequestBody, HttpService};
@@ -361,19 +362,21 @@ impl Bucket {
     }
 
     /// Sends a request without a body, for which the library has no suitable method. `target` follows the bucket's URL.
-    async fn send_request(&self, method: Method, target: &str) -> Result<String, S3Error> {
-        let failed = |source: Box<dyn std::error::Error + Send + Sync>| S3Error::Generic { store: "S3", source };
-        let request = http::Request::builder().method(method).uri(format!("{}{target}", self.url));
-        let mut request = request.body(HttpRequestBody::empty()).map_err(|error| failed(error.into()))?;
-        let credential = self.store.credentials().get_credential().await?;
-        AwsAuthorizer::new(&credential, "s3", &self.region).try_authorize(&mut request, None)?;
+    fn send_request<'a>(&'a self, method: Method, target: &'a str) -> BoxFuture<'a, Result<String, S3Error>> {
+        Box::pin(async move {
+            let failed = |source: Box<dyn std::error::Error + Send + Sync>| S3Error::Generic { store: "S3", source };
+            let request = http::Request::builder().method(method).uri(format!("{}{target}", self.url));
+            let mut request = request.body(HttpRequestBody::empty()).map_err(|error| failed(error.into()))?;
+            let credential = self.store.credentials().get_credential().await?;
+            AwsAuthorizer::new(&credential, "s3", &self.region).try_authorize(&mut request, None)?;
 
-        let (head, body) = self.link.call(request).await.map_err(|error| failed(error.into()))?.into_parts();
-        let body = body.bytes().await.map_err(|error| failed(error.into()))?;
-        let body = String::from_utf8_lossy(&body).into_owned();
-        if head.status.is_success() {
-            return Ok(body);
-        }
-        Err(failed(format!("{STATUS_PREFIX}{}: {body}", head.status).into()))
+            let (head, body) = self.link.call(request).await.map_err(|error| failed(error.into()))?.into_parts();
+            let body = body.bytes().await.map_err(|error| failed(error.into()))?;
+            let body = String::from_utf8_lossy(&body).into_owned();
+            if head.status.is_success() {
+                return Ok(body);
+            }
+            Err(failed(format!("{STATUS_PREFIX}{}: {body}", head.status).into()))
+        })
     }
 }

@@ -22,6 +22,7 @@ use super::error::classify_error;
 use super::error::{RpcError, RpcFailure};
 use super::message_splitter::{SplitLevel, SplittingService};
 use super::node::Node;
+use crate::concurrent::BoxedOutput;
 use crate::error::ErrorInfo;
 
 /// Decides whether a call may be sent twice.
@@ -33,9 +34,8 @@ pub(super) enum CallKind {
     Change,
 }
 
-/// A response without its type, so that all calls share the machine code of retries, tokens and connections.
-type BoxedResponse = Box<dyn Any + Send>;
-type SendOnce<'a> = dyn Fn() -> BoxFuture<'a, Result<BoxedResponse, EtcdError>> + Sync + 'a;
+/// One attempt of a call. Its response has no type, so that all calls share the machine code of retries, tokens and connections.
+type SendOnce<'a> = dyn Fn() -> BoxFuture<'a, Result<BoxedOutput, EtcdError>> + Sync + 'a;
 
 /// The response to one attempt of a call.
 pub(super) trait Attempt<T>: Future<Output = Result<T, EtcdError>> + Send {}
@@ -71,7 +71,7 @@ impl Node {
         deadline: Instant,
         send: impl Fn() -> F + Sync,
     ) -> Result<(T, OpenStream), RpcError> {
-        let send = || send().map_ok(|answer| Box::new(answer) as BoxedResponse).boxed();
+        let send = || send().map_ok(|answer| Box::new(answer) as BoxedOutput).boxed();
         let (answer, opened) = self.run_call(method, kind, deadline, &send).await?;
         let answer =
             answer.downcast().map_err(|_| self.invalid_response("the response type does not match the request"))?;
@@ -86,7 +86,7 @@ impl Node {
         kind: CallKind,
         deadline: Instant,
         send: &'a SendOnce<'r>,
-    ) -> BoxFuture<'a, Result<(BoxedResponse, OpenStream), RpcError>> {
+    ) -> BoxFuture<'a, Result<(BoxedOutput, OpenStream), RpcError>> {
         Box::pin(async move {
             let timeout = deadline.saturating_duration_since(Instant::now());
             let mut entry = CallLogEntry::start_entry(method, self);
@@ -108,7 +108,7 @@ impl Node {
         deadline: Instant,
         timeout: Duration,
         send: &SendOnce<'_>,
-    ) -> Result<(BoxedResponse, Http2Connection), RpcError> {
+    ) -> Result<(BoxedOutput, Http2Connection), RpcError> {
         if timeout.is_zero() {
             return Err(RpcError::never_sent(self.endpoint(), RpcFailure::NoTimeLeft));
         }

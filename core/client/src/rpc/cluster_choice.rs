@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use etcd_client::proto::{PbMemberListResponse, PbResponseHeader};
 use futures_util::StreamExt;
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use futures_util::stream::FuturesUnordered;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -171,22 +171,28 @@ impl Cluster {
     ///
     /// # Errors
     /// `cluster_mismatch` if the intended cluster cannot be determined.
-    pub async fn select_cluster(&self, endpoints: &[Endpoint], deadline: Instant) -> Result<UnselectedServers> {
-        let nodes = endpoints.iter().filter_map(|endpoint| self.node(endpoint).ok());
-        let asked = nodes.map(|node| async move { node.identity_of_server(self, deadline).await });
-        let servers: Vec<ServerIdentity> = join_all(asked).await.into_iter().flatten().collect();
-        let selected = self.switch_to_intended(endpoints, &servers)?;
+    pub fn select_cluster<'a>(
+        &'a self,
+        endpoints: &'a [Endpoint],
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<UnselectedServers>> {
+        Box::pin(async move {
+            let nodes = endpoints.iter().filter_map(|endpoint| self.node(endpoint).ok());
+            let asked = nodes.map(|node| async move { node.identity_of_server(self, deadline).await });
+            let servers: Vec<ServerIdentity> = join_all(asked).await.into_iter().flatten().collect();
+            let selected = self.switch_to_intended(endpoints, &servers)?;
 
-        let mut others = UnselectedServers::default();
-        for server in servers.iter().filter(|server| server.cluster_id != selected.cluster_id) {
-            let endpoint = server.endpoint.clone();
-            if let Some(member) = selected.find_displaced(server) {
-                others.strays.push(StrayServer { member: member.id, endpoint, cluster_id: server.cluster_id });
-            } else if server.successor == Some(selected.cluster_id) {
-                others.replaced.push(endpoint);
+            let mut others = UnselectedServers::default();
+            for server in servers.iter().filter(|server| server.cluster_id != selected.cluster_id) {
+                let endpoint = server.endpoint.clone();
+                if let Some(member) = selected.find_displaced(server) {
+                    others.strays.push(StrayServer { member: member.id, endpoint, cluster_id: server.cluster_id });
+                } else if server.successor == Some(selected.cluster_id) {
+                    others.replaced.push(endpoint);
+                }
             }
-        }
-        Ok(others)
+            Ok(others)
+        })
     }
 
     /// Switches to the cluster that the first responses of the profile's endpoints show to be the intended one. Returns

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Uri, header};
 use hyper::body::{Bytes, Frame, Incoming, SizeHint};
 use hyper::client::conn::http2::{Builder, SendRequest};
@@ -84,15 +85,17 @@ impl EndpointChannel {
 
     /// Returns the open connection, or connects. A connection is open once the server has sent its first HTTP/2 frame,
     /// so a port that does not respond or uses another protocol is detected before a request is sent.
-    pub(super) async fn connect(&self) -> Result<Http2Connection, RpcError> {
-        // The future of a TLS handshake is large. Without the box it would be part of every call's future, and a change
-        // with many calls would overflow the stack of a plugin's thread.
-        let make = Box::pin(async {
-            let connection = self.dialer.connect(&self.endpoint).await?;
-            *self.current.lock() = Some(connection.clone());
-            Ok(connection)
-        });
-        self.connecting.get_or_make(|| self.reusable_connection(Instant::now()), make).await
+    pub(super) fn connect(&self) -> BoxFuture<'_, Result<Http2Connection, RpcError>> {
+        Box::pin(async move {
+            // The future of a TLS handshake is large. Without the box it would be part of every call's future, and a change
+            // with many calls would overflow the stack of a plugin's thread.
+            let make = Box::pin(async {
+                let connection = self.dialer.connect(&self.endpoint).await?;
+                *self.current.lock() = Some(connection.clone());
+                Ok(connection)
+            });
+            self.connecting.get_or_make(|| self.reusable_connection(Instant::now()), make).await
+        })
     }
 
     /// Makes further calls use a new connection. Open calls continue.

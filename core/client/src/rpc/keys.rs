@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use etcd_client::proto::{PbKeyValue, PbRangeResponse};
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 
@@ -71,11 +72,13 @@ pub struct RangePage {
 
 impl Node {
     /// Reads a page of keys.
-    pub async fn read_range(&self, query: &RangeQuery, deadline: Instant) -> Result<RangePage> {
-        match self.ask_range(query, deadline).await {
-            Err(error) => Err(self.explain_denial(error, KeyAccess::Read, &query.key, &query.end).await),
-            page => page,
-        }
+    pub fn read_range<'a>(&'a self, query: &'a RangeQuery, deadline: Instant) -> BoxFuture<'a, Result<RangePage>> {
+        Box::pin(async move {
+            match self.ask_range(query, deadline).await {
+                Err(error) => Err(self.explain_denial(error, KeyAccess::Read, &query.key, &query.end).await),
+                page => page,
+            }
+        })
     }
 
     /// Reads a page that the caller can do without. Returns none if the user may not read it.
@@ -359,34 +362,37 @@ struct NoVoterServes {
 
 /// Returns the keys that begin with a prefix, each up to its next slash, for completion.
 /// No page is requested after `last_page`. The flag is true if keys may be missing.
-pub async fn list_next_level(
-    cluster: &Cluster,
-    begun: &[u8],
+pub fn list_next_level<'a>(
+    cluster: &'a Cluster,
+    begun: &'a [u8],
     last_page: Instant,
     deadline: Instant,
-) -> (Vec<Vec<u8>>, bool) {
-    let consistency = ReadConsistency::Serializable;
-    let key = begun.max(&[0]).to_vec();
-    let end = prefix_end(begun);
-    let mut query = RangeQuery { key, end, revision: 0, limit: 200, keys_only: true, count_only: false, consistency };
+) -> BoxFuture<'a, (Vec<Vec<u8>>, bool)> {
+    Box::pin(async move {
+        let consistency = ReadConsistency::Serializable;
+        let key = begun.max(&[0]).to_vec();
+        let end = prefix_end(begun);
+        let mut query =
+            RangeQuery { key, end, revision: 0, limit: 200, keys_only: true, count_only: false, consistency };
 
-    let mut found: Vec<Vec<u8>> = Vec::new();
-    while let Ok(page) =
-        cluster.read_any(deadline, async |node: Arc<Node>| node.read_range(&query, deadline).await).await
-    {
-        for KeyValue { mut key, .. } in page.items {
-            let slash = key.iter().skip(begun.len()).position(|byte| *byte == b'/');
-            key.truncate(slash.map_or(key.len(), |at| begun.len() + at + 1));
-            // The next page begins after this level.
-            query.key = if slash.is_some() { prefix_end(&key) } else { [key.as_slice(), &[0]].concat() };
-            found.push(key);
+        let mut found: Vec<Vec<u8>> = Vec::new();
+        while let Ok(page) =
+            cluster.read_any(deadline, async |node: Arc<Node>| node.read_range(&query, deadline).await).await
+        {
+            for KeyValue { mut key, .. } in page.items {
+                let slash = key.iter().skip(begun.len()).position(|byte| *byte == b'/');
+                key.truncate(slash.map_or(key.len(), |at| begun.len() + at + 1));
+                // The next page begins after this level.
+                query.key = if slash.is_some() { prefix_end(&key) } else { [key.as_slice(), &[0]].concat() };
+                found.push(key);
+            }
+            found.dedup();
+            if !page.more || Instant::now() >= last_page {
+                return (found, page.more);
+            }
         }
-        found.dedup();
-        if !page.more || Instant::now() >= last_page {
-            return (found, page.more);
-        }
-    }
-    (found, true)
+        (found, true)
+    })
 }
 
 /// Destination of the keys that are read.

@@ -10,6 +10,7 @@ use etcd_client::proto::{
 };
 use etcd_client::{AlarmAction, AlarmType, DowngradeOptions, GetOptions};
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use itertools::Itertools;
 use parking_lot::Mutex;
 use tonic::body::Body;
@@ -186,8 +187,8 @@ impl Node {
         calls.iter().filter_map(Weak::upgrade).any(|start| start.elapsed() >= span)
     }
 
-    pub async fn member_status(&self, deadline: Instant) -> Result<StatusResponse> {
-        Ok(self.read_status(self.request_status(deadline).await?)?)
+    pub fn member_status(&self, deadline: Instant) -> BoxFuture<'_, Result<StatusResponse>> {
+        Box::pin(async move { Ok(self.read_status(self.request_status(deadline).await?)?) })
     }
 
     /// Keeps the present connection open, and returns a function that tells whether it has ended since. Calls hide that
@@ -338,18 +339,20 @@ impl Node {
 
     /// Checks that the member serves reads. `permission_denied` counts as success, because only a working member
     /// returns it.
-    pub async fn probe_read(&self, consistency: ReadConsistency, deadline: Instant) -> Result<()> {
-        let mut options = GetOptions::new().with_keys_only();
-        if consistency == ReadConsistency::Serializable {
-            options = options.with_serializable();
-        }
+    pub fn probe_read(&self, consistency: ReadConsistency, deadline: Instant) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let mut options = GetOptions::new().with_keys_only();
+            if consistency == ReadConsistency::Serializable {
+                options = options.with_serializable();
+            }
 
-        let ask = || async { self.client.kv_client().get("health", Some(options.clone())).await };
-        match self.send_read("Range", deadline, ask).await {
-            Ok(answer) => Ok(self.check_header(answer.0.header).map(drop)?),
-            Err(error) if error.code() == codes::PERMISSION_DENIED => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+            let ask = || async { self.client.kv_client().get("health", Some(options.clone())).await };
+            match self.send_read("Range", deadline, ask).await {
+                Ok(answer) => Ok(self.check_header(answer.0.header).map(drop)?),
+                Err(error) if error.code() == codes::PERMISSION_DENIED => Ok(()),
+                Err(error) => Err(error.into()),
+            }
+        })
     }
 
     /// Returns true if authentication is enabled. It authenticates without a name and reads the error. `AuthStatus` is

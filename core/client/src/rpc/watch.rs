@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use etcd_client::proto::{PbEvent, PbResponseHeader, PbWatchResponse};
 use etcd_client::{ConnectOptions, Error as EtcdError, WatchFilterType, WatchOptions, WatchStream};
+use futures_util::future::BoxFuture;
 
 use super::call::{CallKind, MAX_RESPONSE, ResponseStream};
 use super::error::{RpcError, RpcFailure};
@@ -379,34 +380,40 @@ impl Node {
     ///
     /// # Errors
     /// `permission_denied` if the user may not read `key`, which need not exist.
-    pub async fn compacted_revision(&self, key: &[u8], deadline: Instant) -> Result<Option<Revision>> {
-        let first = RangeQuery {
-            key: key.into(),
-            end: Vec::new(),
-            revision: 1,
-            limit: 1,
-            keys_only: true,
-            count_only: true,
-            consistency: ReadConsistency::Serializable,
-        };
-        match self.read_range(&first, deadline).await {
-            Ok(_) => return Ok(None),
-            Err(error) if error.code() == codes::COMPACTED => {}
-            Err(error) => return Err(error),
-        }
-
-        let ask = || async {
-            let options = WatchOptions::new().with_start_revision(1);
-            let mut watch = self.client.watch_client().watch(key, Some(options)).await?;
-            loop {
-                let answer = require_response(&mut watch).await?;
-                if answer.canceled {
-                    return Ok(answer);
-                }
+    pub fn compacted_revision<'a>(
+        &'a self,
+        key: &'a [u8],
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Option<Revision>>> {
+        Box::pin(async move {
+            let first = RangeQuery {
+                key: key.into(),
+                end: Vec::new(),
+                revision: 1,
+                limit: 1,
+                keys_only: true,
+                count_only: true,
+                consistency: ReadConsistency::Serializable,
+            };
+            match self.read_range(&first, deadline).await {
+                Ok(_) => return Ok(None),
+                Err(error) if error.code() == codes::COMPACTED => {}
+                Err(error) => return Err(error),
             }
-        };
-        let answer = self.send_read("Watch", deadline, ask).await?;
-        self.check_header(answer.header)?;
-        Ok(Some(Revision(self.check_not_negative("compacted revision", answer.compact_revision)?)))
+
+            let ask = || async {
+                let options = WatchOptions::new().with_start_revision(1);
+                let mut watch = self.client.watch_client().watch(key, Some(options)).await?;
+                loop {
+                    let answer = require_response(&mut watch).await?;
+                    if answer.canceled {
+                        return Ok(answer);
+                    }
+                }
+            };
+            let answer = self.send_read("Watch", deadline, ask).await?;
+            self.check_header(answer.header)?;
+            Ok(Some(Revision(self.check_not_negative("compacted revision", answer.compact_revision)?)))
+        })
     }
 }

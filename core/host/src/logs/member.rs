@@ -2,7 +2,8 @@
 
 use chrono::{FixedOffset, Offset, Utc};
 use etcdsh_base::caller::CallerContext;
-use etcdsh_base::error::{Error, Result};
+use etcdsh_base::concurrent::spawn_blocking;
+use etcdsh_base::error::Result;
 use etcdsh_base::units::{UtcTimestamp, escape_word};
 
 use crate::logs::line::LogLine;
@@ -99,12 +100,12 @@ impl MemberDriver {
         };
 
         // On this thread, the work would delay requests whose time is measured.
-        let summarizing = tokio::task::spawn_blocking(move || {
+        let summarizing = spawn_blocking(move || {
             let mut summarizer = LogSummarizer::new(Some(since), zone);
             summarizer.add_text(&text);
             summarizer.finish()
         });
-        let summary = summarizing.await.map_err(Error::internal)?;
+        let summary = summarizing.await?;
 
         if summary.from.is_none() {
             let what = format!("a readable log of {}", escape_word(self.member_name()));

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use etcdsh_base::args::BadArgument;
+use etcdsh_base::concurrent::{join_all, spawn_blocking};
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{Error, Result};
 use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until};
@@ -14,7 +15,6 @@ use etcdsh_client::rpc::{Cluster, ReadConsistency};
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::mvcc::for_each_row;
 use etcdsh_storage::format::wal::summarize_wal;
-use futures_util::future::join_all;
 
 use super::Sandbox;
 use super::error::{SandboxError, io_error, with_state_left};
@@ -315,8 +315,8 @@ fn survived_error(name: &str, how: &'static str) -> SandboxError {
 async fn copy_data_dir(from: &Path, to: &Path) -> Result<()> {
     let from = from.to_owned();
     let to = to.to_owned();
-    let copied = tokio::task::spawn_blocking(move || copy_dir(&from, &to)).await;
-    Ok(copied.map_err(Error::internal)??)
+    let copied = spawn_blocking(move || copy_dir(&from, &to)).await;
+    Ok(copied??)
 }
 
 /// The first byte of a value in a database file.

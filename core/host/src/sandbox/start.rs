@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use etcdsh_base::args::BadArgument;
+use etcdsh_base::concurrent::{join_all, spawn_blocking};
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{Error, Result};
 use etcdsh_base::event::OperationEvent;
@@ -11,7 +12,6 @@ use etcdsh_base::member::StartConfiguration;
 use etcdsh_base::wait::{WaitStatus, WaitTimedOut, WaitingCall, poll_until};
 use etcdsh_client::profile::is_valid_sandbox_name;
 use etcdsh_client::rpc::{Cluster, ReadConsistency};
-use futures_util::future::join_all;
 use itertools::Itertools;
 
 use super::error::{SandboxError, members_were, with_state_left};
@@ -94,10 +94,10 @@ impl Sandbox {
 
         let writes = targets.map(|target| {
             let seed = seed.clone();
-            tokio::task::spawn_blocking(move || (seed.0)(&target))
+            spawn_blocking(move || (seed.0)(&target))
         });
         for done in join_all(writes).await {
-            done.map_err(Error::internal)??;
+            done??;
         }
         Ok(())
     }

@@ -4,11 +4,12 @@
 use std::mem::discriminant;
 
 use etcdsh_base::caller::CallerContext;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::{ErrorInfo, Result};
 use etcdsh_base::units::escape_word;
 use etcdsh_client::kubectl::KubectlError;
 use etcdsh_client::profile::Profile;
-use futures_util::future::{join, join_all, join3};
+use futures_util::future::{join, join3};
 use itertools::Itertools;
 use serde_json::Value as Json;
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcdsh_base::caller::{CallerContext, SharedNames};
+use etcdsh_base::concurrent::try_join_all;
 use etcdsh_base::error::{CallInterrupted, Error, Result};
 use etcdsh_base::units::quote_argument;
 use etcdsh_base::wait::{WaitStatus, poll_until, sleep};
 use etcdsh_client::profile::StatefulSetHosts;
-use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use serde_json::Value as Json;
 use tokio::sync::{Mutex as AsyncMutex, OnceCell};

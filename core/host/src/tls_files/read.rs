@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use etcdsh_base::caller::CallerContext;
+use etcdsh_base::concurrent::try_join_all;
 use etcdsh_base::error::Result;
 use etcdsh_base::units::{UtcTimestamp, escape_word, quote_argument};
 use etcdsh_client::profile::TlsSettings;
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_client::signing::{KeyProblem, PrivateKey, RevocationList};
-use futures_util::future::try_join_all;
 use zeroize::Zeroizing;
 
 use super::{HostTlsFile, TlsFiles, TlsHost, TlsOwner, TlsRole, TlsSource};

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{Context, SHA256, digest};
+use etcdsh_base::concurrent::{join_all, try_join_all};
 use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::file::to_hex;
 use etcdsh_base::id::Revision;
@@ -18,7 +19,7 @@ use etcdsh_base::{codes, record};
 use etcdsh_client::rpc::{Cluster, KeySink, KeyValue, RangeQuery, ReadConsistency, read_member_keys};
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::view::{self, KeyQuery};
-use futures_util::future::{join_all, try_join, try_join_all};
+use futures_util::future::try_join;
 use itertools::Itertools;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 

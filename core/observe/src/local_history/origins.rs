@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::id::ClusterId;
 use etcdsh_client::profile::{Profile, StoredSelection};
 use etcdsh_client::rpc::{Cluster, StatusResponse};
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::line_file::LineFile;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{CallInterrupted, Error, ErrorInfo, Result};
 use etcdsh_base::file::StagingDir;
@@ -15,7 +16,6 @@ use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{AlarmKind, Cluster};
 use etcdsh_host::{DataOwner, DiskCopy, HostProcessState, MemberDriver};
 use etcdsh_storage::format::wal::WalMetadata;
-use futures_util::future::join_all;
 
 use super::cluster_choice::{JoiningMember, choose_cluster, guess_cluster};
 use super::compare::find_failed_voter;

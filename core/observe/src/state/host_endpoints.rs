@@ -3,13 +3,13 @@
 
 use std::time::Instant;
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::Result;
 use etcdsh_base::id::ClusterId;
 use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::Cluster;
 use etcdsh_host::HostProcessState;
-use futures_util::future::join_all;
 
 use super::gather::find_owner;
 use crate::call::context::CallContext;

@@ -5,7 +5,8 @@ use std::collections::{HashMap, VecDeque};
 use std::path::{Path, PathBuf};
 
 use etcdsh_base::codes;
-use etcdsh_base::error::{CallInterrupted, Error, Result};
+use etcdsh_base::concurrent::spawn_blocking;
+use etcdsh_base::error::{CallInterrupted, Result};
 use etcdsh_base::file::SavedFileInfo;
 use etcdsh_base::id::{MemberId, Revision};
 use etcdsh_base::severity::Severity;
@@ -19,7 +20,7 @@ use etcdsh_storage::format::mvcc::for_each_row;
 use etcdsh_storage::format::snap::SnapFile;
 use etcdsh_storage::format::v2::V2Store;
 use etcdsh_storage::format::wal::{RaftLog, find_applied_lease_change, list_puts, may_put, read_store_requests};
-use futures_util::future::join;
+use futures_util::future::{LocalBoxFuture, join};
 
 use super::data_copy::{DataCopy, DatabaseFacts};
 use crate::call::context::CallContext;
@@ -33,7 +34,7 @@ pub(super) async fn read_log(directory: Option<PathBuf>) -> Result<RaftLog> {
     let Some(directory) = directory else {
         return Ok(RaftLog::missing());
     };
-    Ok(tokio::task::spawn_blocking(move || RaftLog::read(&directory)).await.map_err(Error::internal)??)
+    Ok(spawn_blocking(move || RaftLog::read(&directory)).await??)
 }
 
 /// Checks a database. The inner error is its corruption.
@@ -112,52 +113,57 @@ async fn read_own_database(ctx: &CallContext<'_>, files: &DiskCopy) -> Result<Re
 }
 
 /// Reads the copy of a member's disk. Returns none if it has no data.
-pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result<Option<DataCopy>> {
-    if files.database.is_none() && files.wal.is_none() {
-        return Ok(None);
-    }
-
-    let (log, database) = join(read_log(files.wal.clone()), read_own_database(ctx, files)).await;
-    let mut log = log?;
-    let mut database = database?;
-
-    // A join WAL with which etcd has not started yet.
-    if files.database.is_none() && log.owner.is_some() && log.problem.is_none() && log.last_index() == 0 {
-        return Ok(None);
-    }
-
-    if let Some(snapshot) = files.snapshot.as_deref().and_then(|path| SnapFile::read(path).ok())
-        && let Ok(store) = V2Store::parse(&snapshot.store)
-    {
-        let stored = (store.user_nodes + store.auth_nodes > 0).then_some(snapshot.index);
-        log.v2_write = log.v2_write.filter(|index| *index > snapshot.index).or(stored);
-    }
-
-    // etcd creates the database before it learns that it cannot join, and may exit before that has a bucket for keys.
-    // On a full disk, it has not even a byte.
-    if let (Some(path), None) = (&files.database, &files.wal) {
-        let has_no_store =
-            read_file(ctx, "file", path, |_| Ok(())).await.is_err_and(|error| error.code() == codes::STORE_MISSING);
-        let is_empty = std::fs::metadata(path).is_ok_and(|file| file.len() == 0);
-        if has_no_store || is_empty || database.as_ref().is_ok_and(|database| database.is_unused) {
+pub(super) fn read_copy<'a>(
+    ctx: &'a CallContext<'_>,
+    files: &'a DiskCopy,
+) -> LocalBoxFuture<'a, Result<Option<DataCopy>>> {
+    Box::pin(async move {
+        if files.database.is_none() && files.wal.is_none() {
             return Ok(None);
         }
-    }
 
-    // etcd also creates one in place of a missing database, before it learns that the WAL is not enough.
-    let is_log_partial = log.start > 0 || log.is_restored;
-    if is_log_partial && database.as_ref().is_ok_and(|facts| facts.is_unused && facts.applied == 0) {
-        database = Err("the file is empty, and the WAL has only the later writes".to_owned());
-    }
+        let (log, database) = join(read_log(files.wal.clone()), read_own_database(ctx, files)).await;
+        let mut log = log?;
+        let mut database = database?;
 
-    if database.as_ref().is_ok_and(|facts| is_of_other_cluster(facts, &log)) {
-        database = Err("it belongs to another cluster than the WAL".to_owned());
-    }
+        // A join WAL with which etcd has not started yet.
+        if files.database.is_none() && log.owner.is_some() && log.problem.is_none() && log.last_index() == 0 {
+            return Ok(None);
+        }
 
-    let mut copy = DataCopy::new(database, log);
-    raise_commit_index(ctx, files, &mut copy).await?;
-    check_database_ahead_of_log(ctx, files, &mut copy).await?;
-    Ok(Some(copy))
+        if let Some(snapshot) = files.snapshot.as_deref().and_then(|path| SnapFile::read(path).ok())
+            && let Ok(store) = V2Store::parse(&snapshot.store)
+        {
+            let stored = (store.user_nodes + store.auth_nodes > 0).then_some(snapshot.index);
+            log.v2_write = log.v2_write.filter(|index| *index > snapshot.index).or(stored);
+        }
+
+        // etcd creates the database before it learns that it cannot join, and may exit before that has a bucket for keys.
+        // On a full disk, it has not even a byte.
+        if let (Some(path), None) = (&files.database, &files.wal) {
+            let has_no_store =
+                read_file(ctx, "file", path, |_| Ok(())).await.is_err_and(|error| error.code() == codes::STORE_MISSING);
+            let is_empty = std::fs::metadata(path).is_ok_and(|file| file.len() == 0);
+            if has_no_store || is_empty || database.as_ref().is_ok_and(|database| database.is_unused) {
+                return Ok(None);
+            }
+        }
+
+        // etcd also creates one in place of a missing database, before it learns that the WAL is not enough.
+        let is_log_partial = log.start > 0 || log.is_restored;
+        if is_log_partial && database.as_ref().is_ok_and(|facts| facts.is_unused && facts.applied == 0) {
+            database = Err("the file is empty, and the WAL has only the later writes".to_owned());
+        }
+
+        if database.as_ref().is_ok_and(|facts| is_of_other_cluster(facts, &log)) {
+            database = Err("it belongs to another cluster than the WAL".to_owned());
+        }
+
+        let mut copy = DataCopy::new(database, log);
+        raise_commit_index(ctx, files, &mut copy).await?;
+        check_database_ahead_of_log(ctx, files, &mut copy).await?;
+        Ok(Some(copy))
+    })
 }
 
 /// Returns true if a database has none of the members that a WAL names. The owner alone would not tell: a member that

@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::Result;
 use etcdsh_base::file::StagingDir;
 use etcdsh_base::id::ClusterId;
 use etcdsh_host::{CopiedPart, DiskCopy, HostProcessState};
 use etcdsh_storage::format::wal::WalMetadata;
 use etcdsh_storage::restore::NewCluster;
-use futures_util::future::{join, join_all};
+use futures_util::future::{LocalBoxFuture, join};
 
 use super::compare::DataProber;
 use super::data_copy::DataCopy;
@@ -67,59 +68,67 @@ pub(super) fn read_profile_facts(ctx: &CallContext<'_>, id: ClusterId) -> Result
     })
 }
 
-impl FactReader<'_> {
+impl<'r> FactReader<'r> {
     /// Reads all facts. The evidence of the result is about the cluster as it is.
-    pub(super) async fn read(
+    pub(super) fn read(
         self,
         view: ClusterView,
-        hosts: &[HostObservation],
+        hosts: &'r [HostObservation],
         profile: ProfileFacts,
-    ) -> Result<GatheredEvidence> {
-        let ctx = self.ctx;
-        let mut staging = None;
-        if !hosts.is_empty() {
-            match StagingDir::create_beside(&ctx.caller_dirs().state.join("stored")) {
-                Ok(created) => staging = Some(created),
-                // A check must work with a state directory that is full or read-only.
-                Err(_) if self.depth == EvidenceDepth::Quick => {}
-                Err(error) => return Err(error),
+    ) -> LocalBoxFuture<'r, Result<GatheredEvidence>> {
+        Box::pin(async move {
+            let ctx = self.ctx;
+            let mut staging = None;
+            if !hosts.is_empty() {
+                match StagingDir::create_beside(&ctx.caller_dirs().state.join("stored")) {
+                    Ok(created) => staging = Some(created),
+                    // A check must work with a state directory that is full or read-only.
+                    Err(_) if self.depth == EvidenceDepth::Quick => {}
+                    Err(error) => return Err(error),
+                }
             }
-        }
 
-        let directory = staging.as_ref().map(StagingDir::path);
-        let leader = if hosts.is_empty() { None } else { self.find_needed_leader(&view).await };
-        let (hosts, mut files) = Box::pin(self.read_hosts_and_snapshot(&view, hosts, directory, leader)).await?;
-        let tries_leader = leader.is_some();
+            let directory = staging.as_ref().map(StagingDir::path);
+            let leader = if hosts.is_empty() { None } else { self.find_needed_leader(&view).await };
+            let (hosts, mut files) = Box::pin(self.read_hosts_and_snapshot(&view, hosts, directory, leader)).await?;
+            let tries_leader = leader.is_some();
 
-        let lineage = read_lineage(ctx.caller_dirs(), list_clusters(&view, &hosts, &profile));
-        let mut facts =
-            RecoveryFacts { view, hosts, profile, lineage, peer_ports: BTreeMap::new(), probes: DataProbes::default() };
-        self.add_signs_of_members(&mut facts).await;
-        facts.profile.setup = self.read_setup(&facts).await;
+            let lineage = read_lineage(ctx.caller_dirs(), list_clusters(&view, &hosts, &profile));
+            let mut facts = RecoveryFacts {
+                view,
+                hosts,
+                profile,
+                lineage,
+                peer_ports: BTreeMap::new(),
+                probes: DataProbes::default(),
+            };
+            self.add_signs_of_members(&mut facts).await;
+            facts.profile.setup = self.read_setup(&facts).await;
 
-        let prober = DataProber { ctx, hasher: &self.hasher, files: &files };
-        let is_leader_only = Box::pin(self.add_comparisons(&prober, &mut facts, directory, tries_leader)).await?;
+            let prober = DataProber { ctx, hasher: &self.hasher, files: &files };
+            let is_leader_only = Box::pin(self.add_comparisons(&prober, &mut facts, directory, tries_leader)).await?;
 
-        let intended = infer_intended(&facts, self.source);
-        // With another member list, further disks may be of the cluster.
-        if intended.doubted.is_some() {
-            prober.compare_disks(&intended, &mut facts.probes).await;
-        }
-        prober.search_puts(&intended, &mut facts.probes).await;
-        ctx.check_cancelled()?;
+            let intended = infer_intended(&facts, self.source);
+            // With another member list, further disks may be of the cluster.
+            if intended.doubted.is_some() {
+                prober.compare_disks(&intended, &mut facts.probes).await;
+            }
+            prober.search_puts(&intended, &mut facts.probes).await;
+            ctx.check_cancelled()?;
 
-        let evidence = infer_observed(&facts, self.source);
-        files.resize_with(evidence.members.len(), DiskCopy::default);
-        let cluster = Arc::clone(ctx.require_cluster()?);
-        Ok(GatheredEvidence {
-            facts,
-            evidence,
-            cluster,
-            files,
-            hasher: self.hasher,
-            is_leader_only,
-            late_hosts: Vec::new(),
-            _staging: staging,
+            let evidence = infer_observed(&facts, self.source);
+            files.resize_with(evidence.members.len(), DiskCopy::default);
+            let cluster = Arc::clone(ctx.require_cluster()?);
+            Ok(GatheredEvidence {
+                facts,
+                evidence,
+                cluster,
+                files,
+                hasher: self.hasher,
+                is_leader_only,
+                late_hosts: Vec::new(),
+                _staging: staging,
+            })
         })
     }
 

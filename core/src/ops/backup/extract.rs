@@ -7,6 +7,7 @@ use etcdsh_backup::catalog::BackupCatalog;
 use etcdsh_backup::log::RecoveryRoute;
 use etcdsh_backup::point_in_time::{read_catalog_of, read_state, refuse_parent_location, repeat_if_moved, write_route};
 use etcdsh_backup::selection::StateQuery;
+use etcdsh_base::concurrent::spawn_blocking;
 use etcdsh_base::file::{FileWriteError, NewFile};
 use etcdsh_base::units::format_with_local_time;
 use etcdsh_observe::call::data_source::split_point_in_time;
@@ -146,7 +147,7 @@ impl Operation for BackupExtract {
             Some(whole) => send_file(&whole, file, size),
             None => file.finish().map(|()| size),
         };
-        let file_size = tokio::task::spawn_blocking(finish).await.map_err(Error::internal)??;
+        let file_size = spawn_blocking(finish).await??;
 
         let time = match limit {
             PastLimit::Revision(_) => snapshot.time.unwrap_or(route.dated),

@@ -10,6 +10,7 @@ use etcdsh_backup::check::SNAPSHOT_CORRUPTION_CODES;
 use etcdsh_backup::log::segment::FetchedSegments;
 use etcdsh_backup::log::{ChangeLog, RecoveryRoute};
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::spawn_blocking;
 use etcdsh_base::error::CallInterrupted;
 use etcdsh_base::stream::PageSender;
 use etcdsh_base::units::format_seconds;
@@ -169,7 +170,7 @@ impl StoredHistory {
             })?;
             Ok(count)
         };
-        tokio::task::spawn_blocking(count_matches).await.map_err(Error::internal)?
+        spawn_blocking(count_matches).await?
     }
 
     /// Returns the last revision of the segments.
@@ -188,7 +189,7 @@ impl StoredHistory {
         let stopping = file_source::StopOnDrop::default();
         let filter = self.filter.clone();
         let control = stopping.read_control();
-        let reading = tokio::task::spawn_blocking(move || self.read_pages(&control, &sender));
+        let reading = spawn_blocking(move || self.read_pages(&control, &sender));
 
         let mut merged = MergedHistory { live, waiting: VecDeque::new(), filter, newest, pages };
         while let Some(StoredPage { is_current, rows }) = stored.recv().await {
@@ -197,7 +198,7 @@ impl StoredHistory {
                 merged.add_row(row).await?;
             }
         }
-        reading.await.map_err(Error::internal)?.map_err(add_skip_advice)?;
+        reading.await?.map_err(add_skip_advice)?;
 
         while let Some(row) = merged.take_live_if(|_| true).await? {
             merged.add_row(row).await?;

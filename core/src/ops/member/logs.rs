@@ -1,10 +1,10 @@
 //! The operation `member logs`.
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::masking::{mask_secrets, mask_value};
 use etcdsh_base::value::to_value;
 use etcdsh_host::MemberDriver;
 use etcdsh_host::logs::line::{LogLevel, LogLine};
-use futures_util::future::join_all;
 use itertools::Itertools;
 
 use super::host_selection::{list_hosts, select_host};

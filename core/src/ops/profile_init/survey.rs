@@ -1,11 +1,11 @@
 //! Finds all members of a cluster and their hosts, starting from one etcd. Any member may be down or have lost its
 //! data.
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_client::profile::{HostsConfig, Profile, SettingList, check_ssh_destination};
 use etcdsh_host::discovery::{DiscoveryError, FoundEtcd, NodeEtcds, list_routable};
 use etcdsh_host::with_container_lookup;
-use futures_util::future::join_all;
 
 use crate::ops::prelude::*;
 

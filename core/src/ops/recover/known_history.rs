@@ -159,7 +159,7 @@ impl RoundInput<'_> {
         if let Some(path) = &self.ctx.require_settings()?.backups
             && listing.problem.is_none()
         {
-            facts.backups = Box::pin(read_backup_facts(self.ctx, &BackupLocation::parse(path), view)).await;
+            facts.backups = read_backup_facts(self.ctx, &BackupLocation::parse(path), view).await;
         }
 
         let needs_identity = !has_key && listing.states.iter().any(|state| state.is_encrypted);

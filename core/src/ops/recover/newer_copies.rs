@@ -3,12 +3,12 @@
 
 use chrono::{DateTime, Utc};
 use etcdsh_backup::hints::find_backup;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::units::quote_argument;
 use etcdsh_change::recovery::planner::NewData;
 use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::local_history::snapshots::list_saved_snapshots;
 use etcdsh_observe::revision_samples::descendants;
-use futures_util::future::join_all;
 
 use super::round::PlannedRound;
 use crate::ops::prelude::*;

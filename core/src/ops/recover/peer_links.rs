@@ -1,10 +1,10 @@
 //! Faults of the network between the members, which a recovery reports but cannot repair.
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_host::{MemberDriver, PortReach};
 use etcdsh_observe::diagnosis::facts::forwarding::{explain_one_way_link, list_one_way_followers, read_peer_error};
 use etcdsh_observe::state::MemberState;
-use futures_util::future::join_all;
 
 use super::round::RoundInput;
 use crate::ops::prelude::*;

@@ -2,6 +2,7 @@
 
 use etcdsh_base::args::{Args as _, complete_args};
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::id::UNKNOWN_CLUSTER;
 use etcdsh_base::units::quote_argument;
 use etcdsh_change::actions::restore_cluster::{ClusterCheck, ClusterRestore};
@@ -30,7 +31,6 @@ use etcdsh_observe::state::rebuilds::record_lost;
 use etcdsh_observe::state::states::MemberState::Unknown;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use etcdsh_observe::state::{MemberState, SetFaultKind};
-use futures_util::future::join_all;
 
 use super::certificates;
 use super::peer_links::describe_one_way_links;

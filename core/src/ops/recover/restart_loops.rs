@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::id::MemberId;
 use etcdsh_host::SupervisorReport;
 use etcdsh_observe::diagnosis::facts::supervisors::read_supervisor;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember};
-use futures_util::future::join_all;
 
 use crate::ops::prelude::*;
 

@@ -3,10 +3,11 @@
 mod rows;
 mod screen;
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_host::MemberDriver;
 use etcdsh_observe::diagnosis::facts::{ClusterFacts, gather_flags};
 use etcdsh_observe::members::observe_servers;
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use itertools::Itertools;
 
 use self::rows::{MemberReading, SeenSettings, build_rows};

@@ -2,6 +2,7 @@
 //! operator is told.
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::screen::join_with_and;
 use etcdsh_change::actions::change_settings::{MemberEdit, RunningValues, SettingsStep, UNVERIFIED, ValueChange};
 use etcdsh_change::plan::hosts::{NoHostDriver, to_refusal};
@@ -17,7 +18,6 @@ use etcdsh_host::{EtcdSettings, HostProcessState, MemberDriver, QUOTA_SETTING, m
 use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
-use futures_util::future::join_all;
 use itertools::Itertools;
 
 use super::peer_urls::{plan_url_steps, reaches_peer_port, refuse_unreachable};
@@ -293,7 +293,7 @@ impl SettingRollout {
         let start = Instant::now();
         let alarm_advice = self.suggest_disarming(&view);
         let closures = HostClosures { settle: self.settle, ..HostClosures::default() };
-        let mut report = match Box::pin(carry_out(ctx, plan, view, options, closures, None)).await {
+        let mut report = match carry_out(ctx, plan, view, options, closures, None).await {
             Ok(report) => report.with_summary(&ctx.name_source()),
             Err(error) => return Err(self.explain_stop(ctx, error).await),
         };

@@ -4,6 +4,7 @@
 mod tests;
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::spawn_blocking;
 use etcdsh_base::error::CallInterrupted;
 use etcdsh_storage::format::archive::DatabaseFile;
 use etcdsh_storage::format::diff::{
@@ -272,7 +273,7 @@ pub(super) async fn compare_with_cluster(
     let (sender, items) = mpsc::channel(2);
     let stopping = file_source::StopOnDrop::default();
     let control = stopping.read_control();
-    let thread = tokio::task::spawn_blocking(move || merge_sides(&open_store(file, control)?, &options, items, list));
+    let thread = spawn_blocking(move || merge_sides(&open_store(file, control)?, &options, items, list));
 
     let mut to_thread = KeySender(sender);
     let read = match read_keys(&cluster, query, None, &mut to_thread).await {
@@ -281,7 +282,7 @@ pub(super) async fn compare_with_cluster(
     };
     drop(to_thread);
 
-    let merged = thread.await.map_err(Error::internal)?;
+    let merged = thread.await?;
     let diffed = merged.map_err(|problem| name_argument("a", problem.into()))?;
     let revision = read.map_err(|error| match error.code() {
         // Other errors of the cluster do not belong to an argument.

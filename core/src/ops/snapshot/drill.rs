@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::spawn_blocking;
 use etcdsh_base::error::Result;
 use etcdsh_base::wait::{MAX_PAUSE, WaitTimedOut, sleep};
 use etcdsh_change::actions::restore_cluster::ClusterCheck;
@@ -465,8 +466,8 @@ async fn compare_hashes(
     }
 
     let image = Arc::clone(file.image);
-    let hashing = tokio::task::spawn_blocking(move || compute_hashkv(&image, Some(revision), compacted));
-    let own = hashing.await.map_err(Error::internal)??;
+    let hashing = spawn_blocking(move || compute_hashkv(&image, Some(revision), compacted));
+    let own = hashing.await??;
 
     let found = of_members.iter().map(|(hash, _)| format!("{hash:08x}")).join(", ");
     let ok = of_members.len() == view.voters().count() && of_members.iter().all(|(hash, _)| *hash == own.hash);
@@ -499,7 +500,7 @@ async fn compare_key_count(node: &Node, file: DrillSource<'_>) -> Result<Cluster
     }
 
     let image = Arc::clone(file.image);
-    let search = tokio::task::spawn_blocking(move || {
+    let search = spawn_blocking(move || {
         let mut has_bump = false;
         read_key_history(&image, b"", |_, _| {
             has_bump = true;
@@ -507,7 +508,7 @@ async fn compare_key_count(node: &Node, file: DrillSource<'_>) -> Result<Cluster
         })?;
         Ok::<_, Error>(has_bump)
     });
-    let has_bump = search.await.map_err(Error::internal)??;
+    let has_bump = search.await??;
     Ok(ClusterCheck::compare("keys", all - u64::from(has_bump), found))
 }
 
@@ -521,7 +522,7 @@ async fn compare_leases(live: Vec<LeaseId>, file: DrillSource<'_>, started_at: I
 
     let passed = started_at.elapsed().as_secs_f64();
     let image = Arc::clone(file.image);
-    let reading = tokio::task::spawn_blocking(move || {
+    let reading = spawn_blocking(move || {
         let mut lives = BTreeMap::new();
         read_leases(&image, |part| {
             let life = |lease: &etcdsh_storage::format::schema::LeaseRecord| {
@@ -532,7 +533,7 @@ async fn compare_leases(live: Vec<LeaseId>, file: DrillSource<'_>, started_at: I
         })?;
         Ok::<_, Error>(lives)
     });
-    let mut of_file = reading.await.map_err(Error::internal)??;
+    let mut of_file = reading.await??;
 
     // Afterwards, only the leases that the cluster lacks are left.
     let mut has_unknown = false;

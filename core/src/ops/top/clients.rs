@@ -2,13 +2,13 @@
 
 use std::cmp::Reverse;
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::screen::ScreenTable;
 use etcdsh_base::wait::{await_response, sleep_cancellable};
 use etcdsh_host::ports::client_traffic::ClientTraffic;
 use etcdsh_observe::diagnosis::facts::Fact;
 use etcdsh_observe::diagnosis::facts::host_load::HostLoadSampling;
 use etcdsh_observe::unreachable_cluster::observe_with_hosts;
-use futures_util::future::join_all;
 use itertools::Itertools;
 
 use super::requests::check_row_limit;

@@ -1,5 +1,6 @@
 //! The operation `top members`.
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::screen::ScreenTable;
 use etcdsh_base::units::ShareOfWhole;
 use etcdsh_base::wait::await_response;
@@ -7,7 +8,6 @@ use etcdsh_observe::diagnosis::facts::{ClusterFacts, Fact};
 use etcdsh_observe::diagnosis::member_load::MemberLoad;
 use etcdsh_observe::observe_servers;
 use etcdsh_observe::view::MemberRole;
-use futures_util::future::join_all;
 
 use super::screen::MEMBER_TABLE;
 use super::{TopArgs, round_count, round_rate};

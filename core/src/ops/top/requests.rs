@@ -2,10 +2,10 @@
 
 use std::cmp::Reverse;
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::units::{ShareOfWhole, format_minutes};
 use etcdsh_host::logs::summary::{LogSummary, SlowRequests, summarize_log_file};
 use etcdsh_observe::diagnosis::facts::host_load::find_log_period_start;
-use futures_util::future::join_all;
 use itertools::Itertools;
 
 use crate::ops::member::host_selection::list_hosts;

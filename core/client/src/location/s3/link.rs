@@ -10,8 +10,7 @@ use http::Method;
 use http_body_util::BodyExt;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
-    HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
 use object_store::{ClientOptions, Error as S3Error};
 use parking_lot::{Mutex, MutexGuard};
@@ -40,7 +39,7 @@ const CHECKSUM_HEADER: &str = "x-amz-checksum-sha256";
 pub(super) struct S3Link(Arc<LinkState>);
 
 struct LinkState {
-    transport: Arc<Transport<HttpRequestBody>>,
+    transport: Arc<Transport>,
     /// None on the link to a service that issues keys.
     signer: Option<RequestSigner>,
     last_response: Mutex<Option<ResponseDetails>>,
@@ -79,7 +78,7 @@ impl std::fmt::Debug for S3Link {
 }
 
 impl S3Link {
-    pub(super) fn new(transport: Arc<Transport<HttpRequestBody>>, signer: Option<RequestSigner>) -> Self {
+    pub(super) fn new(transport: Arc<Transport>, signer: Option<RequestSigner>) -> Self {
         S3Link(Arc::new(LinkState { transport, signer, last_response: Mutex::default(), timeouts: AtomicU32::new(0) }))
     }
 

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::{CallInterrupted, Error, Result};
 use etcdsh_base::id::UNKNOWN_CLUSTER;
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_host::tls_files::{TlsFiles, TlsRole};
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use tokio::time::timeout;
 
 use super::ports::read_port;

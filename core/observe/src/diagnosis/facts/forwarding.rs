@@ -1,10 +1,11 @@
 //! Followers that cannot connect to the leader. Raft works if either of two members can connect to the other, and their
 //! metrics then show a link. But a follower forwards lease requests over a connection of its own, so these fail.
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::id::{LeaseId, MemberId};
 use etcdsh_base::units::{UtcTimestamp, escape_word};
 use etcdsh_client::rpc::{Cluster, ReadConsistency};
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 
 use super::PORT_TIMEOUT;
 use crate::call::context::CallContext;

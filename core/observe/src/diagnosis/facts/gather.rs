@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::Result;
 use etcdsh_client::rpc::{Cluster, Node};
 use etcdsh_host::{StartSetting, parse_command_line};
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 
 use super::hosts::{add_host_facts, read_host};
 use super::metrics_source::MetricsSource;

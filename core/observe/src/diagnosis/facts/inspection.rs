@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use etcdsh_base::concurrent::{join_all, spawn_blocking};
 use etcdsh_base::error::Result;
 use etcdsh_base::file::StagingDir;
 use etcdsh_base::id::MemberId;
@@ -14,7 +15,7 @@ use etcdsh_storage::format::snap::SnapFile;
 use etcdsh_storage::format::storage_error::{FileLocation, StorageError};
 use etcdsh_storage::format::v2::V2Store;
 use etcdsh_storage::format::wal::{EntryKind, collect_entries, is_v2_user_request, request_name};
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 
 use super::Fact;
 use super::gather::read_flags;
@@ -119,8 +120,8 @@ async fn inspect_wal(ctx: &CallContext<'_>, host: &MemberDriver) -> Result<V2Lef
     host.copy_wal(ctx, copy.path()).await?;
 
     let directory = copy.path().to_owned();
-    let read = tokio::task::spawn_blocking(move || read_leftovers(&directory)).await;
-    Ok(read.map_err(etcdsh_base::Error::internal)??)
+    let read = spawn_blocking(move || read_leftovers(&directory)).await;
+    Ok(read??)
 }
 
 /// Leftovers of the v2 API in the files of a member.

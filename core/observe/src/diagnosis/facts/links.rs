@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::error::Result;
 use etcdsh_base::id::MemberId;
 use etcdsh_base::wait::sleep_cancellable;
-use futures_util::future::join_all;
 
 use super::PORT_TIMEOUT;
 use super::metrics_source::MetricsSource;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::units::escape_text;
 use etcdsh_client::rpc::{Cluster, PresentedCertificates};
-use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{Fact, MemberFacts, PORT_TIMEOUT, UNRESPONSIVE_PORT_TIMEOUT};

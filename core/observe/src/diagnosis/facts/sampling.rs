@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::Result;
 use etcdsh_base::event::OperationEvent;
@@ -12,7 +13,7 @@ use etcdsh_base::units::UtcTimestamp;
 use etcdsh_base::wait::sleep_cancellable;
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{Cluster, ReadConsistency};
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 
 use super::gather::{ask_auth, read_flags};
 use super::host_load::HostLoadSampling;

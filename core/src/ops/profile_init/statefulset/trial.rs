@@ -1,9 +1,9 @@
 //! Tries the profile of a StatefulSet, and names the flag that it lacks.
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_client::profile::Profile;
-use futures_util::future::join_all;
 use itertools::Itertools;
 
 use crate::ops::prelude::*;

@@ -2,11 +2,11 @@
 
 use std::fs::File;
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::file::{FileWriteError, StagingDir};
 use etcdsh_host::{DiskCopy, MemberDriver};
 use etcdsh_storage::format::archive::DatabaseFile;
 use etcdsh_storage::format::snap::SnapFile;
-use futures_util::future::join_all;
 
 use super::hosts::list_hosts;
 use crate::ops::prelude::*;

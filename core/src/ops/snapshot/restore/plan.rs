@@ -6,6 +6,7 @@ use etcdsh_backup::hints::{describe_later_deltas, find_backup, read_stored_membe
 use etcdsh_base::args::{self, Args as _, Param};
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_dir};
 use etcdsh_base::member::find_local_only;
 use etcdsh_base::value::to_value;
@@ -19,7 +20,6 @@ use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::view::same_urls;
 use etcdsh_storage::format::check::FileCheckReport;
 use etcdsh_storage::restore::{self, KeptAlarms, RestoreSpec, check_free_space};
-use futures_util::future::join_all;
 
 use super::hosts::{RestoreRefusal, list_hosts, observe_old_cluster};
 use super::kubernetes::KubernetesReview;

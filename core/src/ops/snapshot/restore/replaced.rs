@@ -1,12 +1,12 @@
 //! The data that a restore replaces, to compare the snapshot with them.
 
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::file::{NewFile, StagingDir};
 use etcdsh_host::{CopiedPart, MemberDriver};
 use etcdsh_observe::file_source::read_file;
 use etcdsh_observe::snapshot::save_from_member;
 use etcdsh_observe::view::quorum_of;
 use etcdsh_storage::format::snapshot_stats::{read_applied_state, read_revision_range};
-use futures_util::future::join_all;
 use tokio::sync::OnceCell;
 
 use crate::ops::prelude::*;

@@ -1,13 +1,13 @@
 //! The voters of a restore on hosts, if the user has not named them. Members may have moved since the backup.
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::units::quote_argument;
 use etcdsh_host::{DataOwner, MemberDriver};
 use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::revision_samples::descendants;
 use etcdsh_observe::view::same_urls;
 use etcdsh_storage::format::check::FileCheckReport;
-use futures_util::future::join_all;
 use itertools::Itertools;
 
 use super::hosts::list_hosts;
