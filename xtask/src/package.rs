@@ -105,9 +105,9 @@ pub(crate) fn run(settings: &TaskSettings, words: &[&str]) -> Result<()> {
 }
 
 /// Packs the binaries that the tests built, checks the contents of the packages, and deletes them.
-pub(crate) fn check_with_debug_programs(settings: &TaskSettings) -> Result<()> {
+pub(crate) fn check_programs_of(settings: &TaskSettings, profile: &str) -> Result<()> {
     let target = workspace::find_target_dir()?;
-    let programs = BuiltPrograms::find_in(&target.join("debug"))?;
+    let programs = BuiltPrograms::find_in(&target.join(profile))?;
     let tools = packagers::prepare(settings, CpuNames::of_host()?)?;
     let job = make_packages(settings, tools, &programs, true, target.join("package-check"))?;
     remove_if_exists(&job.output)

@@ -31,6 +31,9 @@ const LONGEST_SILENCE: Duration = Duration::from_secs(600);
 /// Lets the test harness accept `--report-time`. If cargo itself got the variable, it would rebuild dependencies.
 const TIMING_RUNNER: &str = "target.'cfg(all())'.runner=['env','RUSTC_BOOTSTRAP=1']";
 
+/// The profile of `Cargo.toml` for the long runs.
+const CI_PROFILE: &str = "ci";
+
 pub(crate) fn run(settings: &TaskSettings, plan: &TestPlan) -> Result<()> {
     let started = Instant::now();
     let mut times = StageTimes::open(settings.times_file.clone())?;
@@ -68,7 +71,7 @@ impl TestRun<'_> {
             }
             Stage::Lints => self.check_sources(),
             Stage::Documentation => self.check_documentation(),
-            Stage::Packages => self.skip_if_unavailable(stage, package::check_with_debug_programs(self.settings)),
+            Stage::Packages => self.skip_if_unavailable(stage, package::check_programs_of(self.settings, CI_PROFILE)),
             Stage::Site => self.skip_if_unavailable(stage, docs::build_site(self.settings)),
             Stage::Build => self.build(),
             Stage::Unit => self.run_tests(&mut self.cargo(&["test", "--workspace", "--no-fail-fast"])?),
@@ -85,7 +88,7 @@ impl TestRun<'_> {
     }
 
     fn check_sources(&self) -> Result<()> {
-        process::run(&mut self.cargo(&["fmt", "--all", "--check"])?)?;
+        process::run(&mut cargo_command(self.settings, &["fmt", "--all", "--check"]))?;
         dependencies::check(self.settings)
     }
 
@@ -189,7 +192,13 @@ impl TestRun<'_> {
     }
 
     fn cargo(&self, args: &[&str]) -> Result<Command> {
-        let mut cargo = cargo_command(self.settings, args);
+        // The profile comes after the subcommand, and before the arguments of the test harness.
+        let mut args = args.to_vec();
+        if self.optimizes_dependencies() {
+            args.splice(1..1, ["--profile", CI_PROFILE]);
+        }
+
+        let mut cargo = cargo_command(self.settings, &args);
         cargo.env("RUST_TEST_THREADS", self.choose_test_threads());
         if self.settings.lints_always || self.plan.stages.contains(&Stage::Lints) {
             lint_while_compiling(self.settings, &mut cargo)?;
@@ -206,6 +215,11 @@ impl TestRun<'_> {
             cargo.env_remove(SAMPLE_VARIABLE);
         }
         Ok(cargo)
+    }
+
+    /// Only the runs that install all programs are long enough to gain from it. `.ci/run` has one build for both tasks.
+    fn optimizes_dependencies(&self) -> bool {
+        self.settings.lints_always || self.plan.stages.contains(&Stage::Setup)
     }
 
     /// `ci` leaves the unit tests to the `test` before it, which `.ci/run` marks with `ETCDSH_LINT`.
@@ -278,5 +292,17 @@ mod tests {
         assert!(!samples(&[], true, false) && !samples(&[], false, true));
         assert!(!samples(&["--full"], false, false) && !samples(&["name"], false, false));
         assert!(include_str!("../../.ci/run").contains("\nexport ETCDSH_LINT=1\n"));
+    }
+
+    #[test]
+    fn only_long_runs_optimize_the_dependencies() {
+        let optimizes = |plan: Result<TestPlan>, lints_always| {
+            let settings = TaskSettings { lints_always, ..TaskSettings::from_env().unwrap() };
+            TestRun { settings: &settings, plan: &plan.unwrap(), output: String::new() }.optimizes_dependencies()
+        };
+
+        assert!(!optimizes(TestPlan::for_test(&[]), false) && !optimizes(TestPlan::for_test(&["name"]), false));
+        assert!(optimizes(TestPlan::for_test(&[]), true));
+        assert!(optimizes(TestPlan::for_ci(&[]), false) && optimizes(TestPlan::for_test(&["--full"]), false));
     }
 }
