@@ -121,7 +121,10 @@ const FIXED_LIMITS: &[(&str, &[&str])] = &[
     ("a sample counts whatever arrives in this time", &["SLICE", "MAX_WATCH_TIME"]),
     ("the call is being stopped", &["LAST_SEND_TIME", "ABORT_TIMEOUT", "TERMINATION_GRACE"]),
     ("the response is complete", &["END_TIMEOUT", "DRAIN_TIMEOUT", "REPORT_TIME"]),
-    ("no response is awaited", &["LOCK_TTL", "ACCESS_BASE_INTERVAL", "RETRY_INTERVAL", "LEADER_RETRY_DELAY"]),
+    (
+        "no response is awaited",
+        &["LOCK_TTL", "DIFF_TIMEOUT", "ACCESS_BASE_INTERVAL", "RETRY_INTERVAL", "LEADER_RETRY_DELAY"],
+    ),
 ];
 
 #[test]
