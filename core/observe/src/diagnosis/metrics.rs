@@ -94,8 +94,8 @@ impl MemberMetrics {
     /// Parses the families that the checks read. Lines that are not samples are ignored.
     pub(crate) fn parse(page: &str) -> Self {
         // etcd lists each method with each code, though few occur.
-        let is_used = |(name, sample): &(&str, MetricSample)| !name.starts_with("grpc_server_") || sample.value > 0.0;
-        Self::from_samples(page.lines().filter(|line| is_checked(line)).filter_map(parse_line).filter(is_used))
+        let is_unused = |line: &str| line.starts_with("grpc_server_") && line.ends_with(" 0");
+        Self::from_samples(page.lines().filter(|line| !is_unused(line) && is_checked(line)).filter_map(parse_line))
     }
 
     pub(crate) fn parse_all(page: &str) -> Self {
