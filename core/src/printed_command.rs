@@ -3,6 +3,8 @@
 
 pub(crate) mod completion;
 
+use std::sync::OnceLock;
+
 use etcdsh_base::args::{Kind, Param};
 use etcdsh_base::value::Value;
 use etcdsh_observe::call::data_source::list_source_params;
@@ -47,12 +49,12 @@ impl TextCommand<'static> {
         // `snapshot restore plan` also begins with `snapshot restore`.
         let entry = matching.max_by_key(|entry| entry.spec.name.len());
         let (params, name_length) = match entry {
-            Some(entry) => (list_params(entry), entry.spec.name.split(' ').count()),
+            Some(entry) => (&list_params(entry)[..], entry.spec.name.split(' ').count()),
             None if words.first()?.starts_with("--") => (list_options(catalogue), 0),
             None => return None,
         };
 
-        let arguments = parse_arguments(words.get(name_length..)?, &params)?;
+        let arguments = parse_arguments(words.get(name_length..)?, params)?;
         Some(TextCommand { entry, arguments })
     }
 }
@@ -69,12 +71,16 @@ pub(crate) fn list_params(entry: &CatalogueEntry) -> Vec<KnownParam> {
     own.chain(source).collect()
 }
 
-/// Returns the options of all commands.
-fn list_options(catalogue: &[CatalogueEntry]) -> Vec<KnownParam> {
-    let own =
-        catalogue.iter().flat_map(|entry| entry.all_params()).map(|param| KnownParam { param, selects_source: false });
-    let source = list_source_params().map(|param| KnownParam { param, selects_source: true });
-    own.chain(source).filter(|known| !known.param.positional).collect()
+/// Returns the options of all commands. The help quotes hundreds of them, so the one catalogue is read only once.
+fn list_options(catalogue: &[CatalogueEntry]) -> &'static [KnownParam] {
+    static OPTIONS: OnceLock<Vec<KnownParam>> = OnceLock::new();
+
+    OPTIONS.get_or_init(|| {
+        let own = catalogue.iter().flat_map(|entry| entry.all_params());
+        let own = own.map(|param| KnownParam { param, selects_source: false });
+        let source = list_source_params().map(|param| KnownParam { param, selects_source: true });
+        own.chain(source).filter(|known| !known.param.positional).collect()
+    })
 }
 
 /// Parses the words after the name of a command. Returns none if one of them does not fit the parameters.
