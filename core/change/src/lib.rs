@@ -352,33 +352,11 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
         }
 
         let prepared = ctx.run_cancellable(Box::pin(C::prepare_call(ctx, &args.args, &args.options))).await;
-        let extended = match prepared.map_err(Error::mark_not_sent)? {
-            Some(profile) => Some(Box::pin(connect_with(ctx, profile)).await?),
-            None => None,
-        };
-        let ctx = extended.as_ref().unwrap_or(ctx);
-
-        let is_for_keys = matches!(C::SPEC.capability, Capability::Write | Capability::Repair);
-        let for_keys = if is_for_keys { Some(ctx.for_keys()) } else { None };
-        let ctx = for_keys.as_ref().unwrap_or(ctx);
+        let profile = prepared.map_err(Error::mark_not_sent)?;
 
         let is_dry_run = args.options.dry_run;
-        match run_change::<C>(ctx, args).await {
-            Err(error) if is_dry_run && may_follow_from_dry_run(ctx, &error) => {
-                let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?;
-                let name = C::SPEC.name;
-                let problem = error.to_single_line();
-                let summary = format!(
-                    "{name} was not checked, because it may depend on a change that this dry run has not made: {problem}"
-                );
-                Ok(ChangeReport {
-                    summary,
-                    would_change: true,
-                    ..report_dry_run(ChangePlan::new(name, &view), &view, &[])
-                })
-            }
-            done => done.map(|report| report.with_summary(&ctx.name_source())),
-        }
+        let change: RunChange = Box::new(|ctx| Box::pin(run_change::<C>(ctx, args)));
+        run_in_context(ctx, C::SPEC.name, C::SPEC.capability, profile, is_dry_run, change).await
     }
 
     fn build_screen(report: &ChangeReport, _cluster: &str) -> Option<ResultScreen> {
@@ -392,6 +370,46 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
     fn check_report(report: &ChangeReport) -> Result<()> {
         report.check_complete()
     }
+}
+
+/// A change with its arguments. Its type is hidden, so that [`run_in_context`] is compiled once.
+type RunChange = Box<dyn for<'c> FnOnce(&'c CallContext<'c>) -> LocalBoxFuture<'c, Result<ChangeReport>>>;
+
+/// Runs a change with the profile and the connection that it needs, and adds the summary to its report.
+fn run_in_context<'a>(
+    ctx: &'a CallContext<'_>,
+    name: &'static str,
+    capability: Capability,
+    profile: Option<Profile>,
+    is_dry_run: bool,
+    change: RunChange,
+) -> LocalBoxFuture<'a, Result<ChangeReport>> {
+    Box::pin(async move {
+        let extended = match profile {
+            Some(profile) => Some(connect_with(ctx, profile).await?),
+            None => None,
+        };
+        let ctx = extended.as_ref().unwrap_or(ctx);
+
+        let is_for_keys = matches!(capability, Capability::Write | Capability::Repair);
+        let for_keys = if is_for_keys { Some(ctx.for_keys()) } else { None };
+        let ctx = for_keys.as_ref().unwrap_or(ctx);
+
+        match change(ctx).await {
+            Err(error) if is_dry_run && may_follow_from_dry_run(ctx, &error) => {
+                report_unchecked(ctx, name, &error).await
+            }
+            done => done.map(|report| report.with_summary(&ctx.name_source())),
+        }
+    })
+}
+
+async fn report_unchecked(ctx: &CallContext<'_>, name: &'static str, error: &Error) -> Result<ChangeReport> {
+    let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?;
+    let problem = error.to_single_line();
+    let summary =
+        format!("{name} was not checked, because it may depend on a change that this dry run has not made: {problem}");
+    Ok(ChangeReport { summary, would_change: true, ..report_dry_run(ChangePlan::new(name, &view), &view, &[]) })
 }
 
 /// Returns whether an error may be due to an effect of a script that its dry run cannot predict.
@@ -412,8 +430,7 @@ async fn run_change<C: ClusterChange>(
     ctx: &CallContext<'_>,
     ChangeArgs { args, given, options }: ChangeArgs<C::Args>,
 ) -> Result<ChangeReport> {
-    let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await;
-    let mut view = match view.and_then(ClusterView::require_access).map_err(Error::mark_not_sent) {
+    let mut view = match observe_with_access(ctx).await {
         Ok(view) => view,
         Err(error) => return C::run_unreachable(ctx, ChangeArgs { args, given, options }, error).await,
     };
@@ -442,14 +459,20 @@ async fn run_change<C: ClusterChange>(
 /// # Errors
 /// No member responds, and stopped members do not explain that.
 pub async fn observe_cluster_or_hosts(ctx: &CallContext<'_>) -> Result<ClusterView> {
-    let observed = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await;
-    match observed.and_then(ClusterView::require_access).map_err(Error::mark_not_sent) {
+    match observe_with_access(ctx).await {
         Ok(mut view) => {
             complete_view(ctx, &mut view, Some(&HostRequirements::default())).await?;
             Ok(view)
         }
         Err(error) => actions::start_without_quorum::read_stopped_cluster(ctx, &error).await?.ok_or(error),
     }
+}
+
+fn observe_with_access<'a>(ctx: &'a CallContext<'_>) -> LocalBoxFuture<'a, Result<ClusterView>> {
+    Box::pin(async move {
+        let observed = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await;
+        observed.and_then(ClusterView::require_access).map_err(Error::mark_not_sent)
+    })
 }
 
 /// Returns the context of the same call with another profile.

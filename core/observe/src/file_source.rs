@@ -14,7 +14,7 @@ use std::time::SystemTime;
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::codes;
-use etcdsh_base::concurrent::spawn_blocking;
+use etcdsh_base::concurrent::{BoxedOutput, spawn_blocking, unbox_output};
 use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::memory::TMPFS_MAGIC;
@@ -211,6 +211,9 @@ pub async fn run_on_files<T: Send + 'static>(
 /// Opens a database file.
 type OpenFn = fn(DatabaseFile, Arc<ReadControl>) -> storage_error::Result<BoltFile>;
 
+/// Work on a file. Its types are hidden, so that opening the file and reporting the progress are compiled once.
+type FileWork = Box<dyn FnOnce(&BoltFile) -> Result<BoxedOutput> + Send>;
+
 async fn open_and_run<T: Send + 'static>(
     ctx: &CallContext<'_>,
     argument: &'static str,
@@ -218,16 +221,29 @@ async fn open_and_run<T: Send + 'static>(
     open: OpenFn,
     work: impl FnOnce(&BoltFile) -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let file = locate_database(ctx, argument, named_path).await?;
-    let stopping = StopOnDrop::new(ctx);
-    let control = stopping.read_control();
-    let shown = file.clone();
-    let named_path = named_path.to_owned();
+    let work: FileWork = Box::new(move |image| Ok(Box::new(work(image)?)));
+    unbox_output(run_file_work(ctx, argument, named_path, open, work).await?)
+}
 
-    let open_file = move || open(file, control).map_err(|problem| suggest_snapshot(&named_path, problem.into()));
-    let task = spawn_blocking(move || work(&open_file()?));
-    let result = report_progress(ctx, &shown, &stopping.0, task).await?;
-    result.map_err(|error| add_argument(argument, error))
+fn run_file_work<'a>(
+    ctx: &'a CallContext<'_>,
+    argument: &'static str,
+    named_path: &'a Path,
+    open: OpenFn,
+    work: FileWork,
+) -> LocalBoxFuture<'a, Result<BoxedOutput>> {
+    Box::pin(async move {
+        let file = locate_database(ctx, argument, named_path).await?;
+        let stopping = StopOnDrop::new(ctx);
+        let control = stopping.read_control();
+        let shown = file.clone();
+        let named_path = named_path.to_owned();
+
+        let open_file = move || open(file, control).map_err(|problem| suggest_snapshot(&named_path, problem.into()));
+        let task = spawn_blocking(move || work(&open_file()?));
+        let result = report_progress(ctx, &shown, &stopping.0, task).await?;
+        result.map_err(|error| add_argument(argument, error))
+    })
 }
 
 /// Finds the database for an argument. It fetches an object, adds the keys to an encrypted file, and unpacks a
