@@ -65,7 +65,7 @@ cargo xtask kube-schema VERSION      add a Kubernetes release, such as 1.37.3, t
 environment:
   ETCDSH_CACHE      cache directory; default $XDG_CACHE_HOME/etcdsh or ~/.cache/etcdsh
   ETCDSH_ETCD_DIR   directories with etcd, etcdctl and etcdutl, or with one such directory per version; separated by colons
-  ETCDSH_LINT=1     let `test` compile with clippy, so that `ci` can reuse its build, and run the whole models
+  ETCDSH_LINT=1     let `test` compile as `ci` does, so that both share one build, and run the whole models
   ETCDSH_TIMES      a file in which `setup`, `test` and `ci` collect the times of their stages, for one table
   CI=true           fail if a test would be skipped, and run the whole models";
 

@@ -30,7 +30,7 @@ pub(crate) struct TaskSettings {
     pub(crate) times_file: Option<PathBuf>,
     /// Fail if anything cannot be tested.
     pub(crate) ci: bool,
-    /// Compile all tests with clippy, so that `test` and `ci` share one build.
+    /// Compile all tests with clippy and optimized dependencies, so that `test` and `ci` share one build.
     pub(crate) lints_always: bool,
 }
 
