@@ -51,8 +51,9 @@ const OUTPUT_FILE: &str = "etcdsh-start.log";
 /// The beginning of the line that follows that output.
 const EXIT_MARK: &str = "etcdsh: the start command has ended with exit code ";
 /// Runs a command in the background. `$0` is the file for its output, which is created anew so that no link is
-/// followed; `$1` is the mark.
+/// followed; `$1` is the mark. etcd would keep the login of the call in its environment for as long as it runs.
 const LAUNCH_SCRIPT: &str = r#"rm -f -- "$0" && set -C && : >"$0" && cd / && trap '' HUP && {
+    unset ETCDSH_SELECTION ETCDCTL_USER ETCDCTL_PASSWORD ETCDCTL_AUTH_JWT_TOKEN
     setsid sh -c '"$@"; echo "$0$?"' "$@" </dev/null >>"$0" 2>&1 &
 }"#;
 /// Prints the path of the program `$0`, if it can be run.
