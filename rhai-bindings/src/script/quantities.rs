@@ -190,8 +190,14 @@ fn order_texts(left: &str, right: &str) -> Result<Ordering, QuantityError> {
         (Some(_), None, _, text) | (None, Some(_), text, _) if read_duration(text).is_some() => {
             Err(QuantityError::DurationForTime(quote(text)))
         }
-        _ => Ok(left.cmp(right)),
+        _ => Ok(order_with_units(left, right).unwrap_or_else(|| left.cmp(right))),
     }
+}
+
+/// Orders two durations or two sizes by their values.
+fn order_with_units(left: &str, right: &str) -> Option<Ordering> {
+    let order = |kind| Some(read_with_unit(kind, left)?.cmp(&read_with_unit(kind, right)?));
+    order(Kind::Elapsed).or_else(|| order(Kind::Size))
 }
 
 /// Orders two values, each of which is a number or a string.
