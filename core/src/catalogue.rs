@@ -238,6 +238,8 @@ pub const CLOSURE_RECORDS: &[(&str, &[Column])] = &[
 ];
 /// The parameter for a closure that is the caller's own work, and not a part of a change. It needs no parameter.
 pub const COMMAND_PARAM: &str = "command";
+/// The column with what that closure has returned.
+pub const COMMAND_RESULT: &str = "result";
 /// The environment variables of a program in place of that closure, and their columns.
 pub const COMMAND_VARIABLES: [(&str, &str); 2] = [("ETCD_LOCK_KEY", "key"), ("ETCD_LOCK_REV", "revision")];
 

@@ -11,6 +11,7 @@ pub mod named_programs;
 pub mod output_paths;
 pub mod piped_input;
 pub mod predicted_files;
+pub mod script_changes;
 pub mod script_dry_run;
 pub mod standard_streams;
 pub mod suggestions;

@@ -8,6 +8,7 @@ mod files;
 mod hosts;
 mod inputs;
 mod mistakes;
+mod nulls;
 mod procedures;
 mod refusals;
 mod remedies;

@@ -1,15 +1,17 @@
 //! Converts a Nushell call into arguments and connection settings for core, with the source span of each.
 
-use etcdsh_core::args::Kind;
+use etcdsh_core::args::{Kind, ParamList};
 use etcdsh_core::error::{Error, Result};
 use etcdsh_core::frontend::fail_on::list_script_params;
 use etcdsh_core::frontend::text_commands::parse_value;
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::profile::ConnectionSettings;
 use etcdsh_core::value::{Record, Value};
 use nu_plugin::EvaluatedCall;
 use nu_protocol::engine::Closure;
 use nu_protocol::{Span, Spanned};
 
+use crate::syntax::to_flag_name;
 use crate::value::NuValueReader;
 
 /// Source spans of a call and its arguments, for error labels.
@@ -67,7 +69,7 @@ pub struct ParsedCall {
 /// Parses a call. `spans` is filled while parsing, so that parse errors are labelled too.
 ///
 /// # Errors
-/// An argument has an unsupported type, or there are too many arguments.
+/// An argument has an unsupported type or is null, or there are too many arguments.
 pub fn parse_call(
     entry: &'static CatalogueEntry,
     call: &EvaluatedCall,
@@ -97,7 +99,17 @@ pub fn parse_call(
         }
     }
 
-    Ok(ParsedCall { args: entry.merge_args(positional, own)?, flags, closures: reader.closures })
+    let mut args = entry.merge_args(positional, own)?;
+    list_script_params(entry).remove_nulls(&mut args, suggest_optional)?;
+    ParamList::for_args::<ConnectionSettings>().remove_nulls(&mut flags, suggest_optional)?;
+    Ok(ParsedCall { args, flags, closures: reader.closures })
+}
+
+fn suggest_optional(name: &str) -> String {
+    let flag = to_flag_name(name);
+    format!(
+        "To pass on an optional flag, write ...({{{flag}: ${name}}} | compact), or before Nushell 0.116, use if and else"
+    )
 }
 
 /// Reads `--members a,b` as the command line does. Other strings, such as keys and paths, may contain a comma.

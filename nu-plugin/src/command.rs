@@ -5,7 +5,7 @@ use std::path::Path;
 
 use etcdsh_core::args::DRY_RUN;
 use etcdsh_core::caller_dirs::TerminalGroup;
-use etcdsh_core::catalogue::COMMAND_PARAM;
+use etcdsh_core::catalogue::{COMMAND_PARAM, COMMAND_RESULT};
 use etcdsh_core::context::{CancelToken, ClosureFn};
 use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::error::{CallInterrupted, Error, Result, SendState};
@@ -26,17 +26,18 @@ use nu_protocol::{DynamicSuggestion, Example, HandlerGuard, LabeledError, Pipeli
 use rustix::process::{getpgid, getppid};
 
 use crate::call::{ArgumentSpans, ParsedCall, parse_call};
-use crate::closure::{closure_callback, prepare_stop};
+use crate::closure::{CommandBlock, closure_callback};
 use crate::display::ResultDisplay;
 use crate::error::{to_labeled_error, to_prompt_error};
 use crate::examples::list_pipelines;
+use crate::interruption::pass_on_exit;
 use crate::piped_input::{convert_input, drop_loop_item};
 use crate::progress_output::ProgressOutput;
 use crate::prompt::CallPlace;
 use crate::secret_input::read_secret;
 use crate::settings::{CallerShell, wrap_shell_error};
 use crate::terminal::run_on_terminal;
-use crate::{EtcdPlugin, complete, pipeline, signature, syntax};
+use crate::{EtcdPlugin, complete, pipeline, signature, skipped, syntax};
 
 /// The Nushell command of one operation.
 pub struct OperationCommand {
@@ -93,10 +94,20 @@ impl OperationCommand {
             shell.dirs.terminal_group = getpgid(getppid()).ok().map(TerminalGroup);
         }
 
-        let dry_run = plugin.blocks.find_dry_run(&shell.dirs)?;
+        let outer = plugin.blocks.find_block(&shell.dirs)?;
+        let dry_run = outer.as_ref().and_then(|block| block.dry_run.as_deref());
+        // With a value, as in `--dry-run=$dry_run`, the real run of a block would make the change.
+        let is_literal = call.named.iter().any(|(flag, value)| flag.item == "dry-run" && value.is_none());
+        let is_preview = self.entry.is_switched_on(&args, DRY_RUN) && (is_literal || dry_run.is_none());
         let is_multi_cluster = selects_multiple_clusters(&flags);
-        let demand = VerdictDemand::take_from(&mut args, self.entry, is_multi_cluster)?;
-        let input = drop_loop_item(engine, self.entry, &args, call.head, input);
+        let demand = VerdictDemand::take_from(&mut args, self.entry, is_multi_cluster, is_preview)?;
+
+        let (command, input) = if self.entry.has_param(COMMAND_PARAM) {
+            let block = plugin.blocks.start_block(outer.clone(), false, engine.signals());
+            (Some(CommandBlock::new(block, input, &cancel)?), PipelineData::Empty)
+        } else {
+            (None, drop_loop_item(engine, self.entry, &args, call.head, input))
+        };
         let mut piped = PipedCall::new(self.entry, (args, flags), convert_input(engine, input)?, &shell.dirs)?;
         // Ctrl-C ends a stream as if it were complete.
         if cancel.is_cancelled() {
@@ -123,15 +134,10 @@ impl OperationCommand {
             warn(message);
         }
 
-        // An operation such as `lock` runs the user's own work. Either of them ends when the other is stopped.
-        let has_command = self.entry.all_params().any(|param| param.name == COMMAND_PARAM);
-        let on_signal = has_command.then(|| cancel.clone());
         let closures: Vec<ClosureFn<'_>> =
-            closures.iter().map(|closure| closure_callback(engine, closure, &notices, on_signal.as_ref())).collect();
+            closures.iter().map(|closure| closure_callback(engine, closure, &notices, command.as_ref())).collect();
 
         let display = ResultDisplay::new(engine, self.entry, is_multi_cluster, place);
-        // With a value, as in `--dry-run=$dry_run`, the real run of a block would make the change.
-        let is_preview = call.named.iter().any(|(flag, value)| flag.item == "dry-run" && value.is_none());
         let run = |mut args| {
             if let Some(dry_run) = &dry_run {
                 let log = |line: &str| notices.log_event(&OperationEvent::Summary { message: line.to_owned() });
@@ -142,7 +148,8 @@ impl OperationCommand {
                 source: source.clone(),
                 current_profile: &|| shell.resolve_source(piped.settings.clone()).ok()?.profile().cloned(),
                 closures: &closures,
-                stop_closure: if has_command { prepare_stop(cancel.clone()) } else { None },
+                stop_closure: command.as_ref().map(CommandBlock::prepare_stop),
+                script_runs: outer.as_ref().map(|block| &*block.runs),
                 events: &|event| {
                     let event = event.map_messages(|text| piped.streams.hide_copy(text));
                     display.show_event(&notices, &event);
@@ -165,6 +172,9 @@ impl OperationCommand {
 
         let answer = piped.run_operation(run, warn);
         notices.clear_line();
+        if let Some(command) = command.as_ref().filter(|_| answer.is_err()) {
+            command.block.report_failure();
+        }
         let lacks_cluster = |error: &Error| is_cluster_assumed && error.send_state() == Some(SendState::Never);
         let answer =
             answer.map_err(|error| if lacks_cluster(&error) { shell.with_config_help(error) } else { error })?;
@@ -174,8 +184,17 @@ impl OperationCommand {
         let log = display.log_change(&notices, &answer, screen.as_ref());
 
         let text = display.format_output(&answer, screen.as_ref(), &log, &piped.streams);
+        let mut fields = skipped::list_fields(self.entry, &answer, spans);
+        let has_skipped = !fields.is_empty();
+        fields.extend(command.as_ref().and_then(|command| Some((COMMAND_RESULT, command.result.take()?))));
+
         let shape = choose_shape(self.entry, is_multi_cluster);
-        let result = pipeline::to_pipeline(answer, shape, engine, &plugin.nushell, spans, (interrupts, piped.streams))?;
+        let held = (interrupts, piped.streams);
+        let mut result = pipeline::to_pipeline(answer, shape, engine, &plugin.nushell, spans, held)?;
+        pipeline::replace_fields(&mut result, fields);
+        if let (true, PipelineData::Value(value, _)) = (has_skipped && is_preview, &mut result) {
+            skipped::remove_fields(value);
+        }
         Ok(plugin.recent_results.present(result, shape, text))
     }
 }
@@ -246,7 +265,9 @@ impl PluginCommand for OperationCommand {
         let place = if is_plain_read { CallPlace::default() } else { CallPlace::find(engine, call.head) };
 
         self.run_operation(plugin, engine, call, input, &mut spans, place).map_err(|error| {
-            if place.is_at_prompt { to_prompt_error(error, &spans) } else { to_labeled_error(error, &spans) }
+            let error =
+                if place.is_at_prompt { to_prompt_error(error, &spans) } else { to_labeled_error(error, &spans) };
+            pass_on_exit(error, engine, &plugin.nushell, call.head)
         })
     }
 

@@ -4,6 +4,8 @@ use etcdsh_core::program::VariableMap;
 use nu_plugin::EngineInterface;
 use nu_protocol::{IntoSpanned, Value as NuValue};
 
+use crate::wire::open_value;
+
 /// Lists the caller's variables. Like Nushell, it omits those that have no form as text.
 pub(crate) fn list_variables(engine: &EngineInterface) -> Result<VariableMap, String> {
     let values = engine.get_env_vars().map_err(|error| error.to_string())?;
@@ -14,7 +16,7 @@ pub(crate) fn list_variables(engine: &EngineInterface) -> Result<VariableMap, St
         let text = match value {
             NuValue::List { vals, .. } if name == "PATH" => Some(join_search_path(vals, values.get("HOME"))),
             NuValue::List { .. } | NuValue::Record { .. } => convert_to_text(engine, conversions, name, value),
-            _ => value.coerce_string().ok(),
+            _ => open_value(value.clone()).coerce_string().ok(),
         };
         if let Some(text) = text
             && !text.contains('\0')

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use etcdsh_core::error::Error;
 use etcdsh_core::message::split_at_code;
+use etcdsh_core::output::multi_cluster::describe_cluster_row;
 use etcdsh_core::value::Value;
 use itertools::Itertools;
 use nu_protocol::{LabeledError, ShellError};
@@ -81,12 +82,16 @@ fn with_change_report(native: ShellError, mut error: Error, spans: &ArgumentSpan
     labeled
 }
 
-/// Returns the refusals and the ID of a change as inner errors, because a Nushell error has no field for data.
+/// Returns the refusals, the rows of multiple clusters and the ID of a change as inner errors, because a Nushell error
+/// has no field for data.
 fn list_change_data(error: &Error) -> Vec<LabeledError> {
     let text = |record: &Value, name| record.as_record()?.get(name)?.as_text().map(str::to_owned);
-    let to_refusal = |refusal: &Value| {
-        let labeled = LabeledError::new(translate_text(&text(refusal, "message")?));
-        Some(labeled.with_code(qualify_code(&text(refusal, "code")?)))
+    let to_refusal = |row: &Value| {
+        let (message, code) = match describe_cluster_row(row) {
+            Some(of_cluster) => of_cluster,
+            None => (text(row, "message")?, text(row, "code")?),
+        };
+        Some(LabeledError::new(translate_text(&message)).with_code(qualify_code(&code)))
     };
 
     let Some(report) = error.partial_report() else { return Vec::new() };

@@ -6,6 +6,7 @@
 //! A call is parsed, gets its connection settings from the caller's shell, and is run by core. The result or error is
 //! then converted for Nushell.
 
+mod block;
 pub mod call;
 mod closure;
 mod columns;
@@ -16,6 +17,7 @@ mod environment;
 pub mod error;
 pub mod examples;
 pub mod group_command;
+mod interruption;
 pub mod log;
 pub mod piped_input;
 pub mod pipeline;
@@ -24,6 +26,7 @@ mod prompt;
 pub mod secret_input;
 pub mod settings;
 pub mod signature;
+mod skipped;
 pub mod syntax;
 pub mod terminal;
 pub mod value;
@@ -45,12 +48,13 @@ use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_features as _;
 use nu_plugin::{Plugin, PluginCommand};
 
+use crate::block::RunningBlocks;
 use crate::command::OperationCommand;
 use crate::complete::MemberCache;
 use crate::display::{DisplayCommand, HookCommand, RecentResults};
 use crate::group_command::GroupCommand;
 use crate::wire::NushellVersion;
-use crate::with_command::{RunningBlocks, WithCommand};
+use crate::with_command::WithCommand;
 
 /// Runs the plugin until Nushell stops it. `--version` prints the version and exits.
 pub fn run_plugin(catalogue: &'static [CatalogueEntry]) -> ExitCode {

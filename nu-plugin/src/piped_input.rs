@@ -10,6 +10,7 @@ use nu_protocol::{PipelineData, Span, Value as NuValue};
 
 use crate::settings::wrap_shell_error;
 use crate::value::NuValueReader;
+use crate::wire::open_value;
 
 /// Marks the input that the plugin itself gives a closure, with an empty span. A variable that holds it has a span of
 /// its own.
@@ -37,8 +38,8 @@ fn is_computed(engine: &EngineInterface, null: Span) -> bool {
     }
 }
 
-/// Drops the item that a loop passes to the first command of its closure, unless the call asks for a program's input.
-/// Only the source shows whether the user has piped the item.
+/// Drops the item that a loop passes to the first command of its closure, unless the call asks for a program's input
+/// or a password with `--stdin`. Only the source shows whether the user has piped the item.
 pub fn drop_loop_item(
     engine: &EngineInterface,
     entry: &CatalogueEntry,
@@ -47,7 +48,8 @@ pub fn drop_loop_item(
     input: PipelineData,
 ) -> PipelineData {
     let is_item = matches!(input, PipelineData::Value(NuValue::String { .. } | NuValue::Binary { .. }, _));
-    let is_unasked = entry.spec.input == Some(PipedInput::Stream) && !entry.is_switched_on(args, "stdin");
+    let needs_switch = entry.spec.input == Some(PipedInput::Stream) || entry.asks_for_secret();
+    let is_unasked = needs_switch && !entry.is_switched_on(args, "stdin");
     if is_item && is_unasked && !follows_pipe(engine, head) { PipelineData::Empty } else { input }
 }
 
@@ -77,14 +79,14 @@ pub fn convert_input(engine: &EngineInterface, input: PipelineData) -> Result<Pi
             Some(reader) => PipedData::Bytes(Box::new(reader)),
             None => PipedData::Item(Value::Null),
         },
-        PipelineData::Value(value, _) => match value {
+        PipelineData::Value(value, _) => match open_value(value) {
             NuValue::Error { error, .. } => return Err(wrap_shell_error(*error)),
-            NuValue::Nothing { .. } if is_computed(engine, value.span()) => PipedData::NoItem,
+            null @ NuValue::Nothing { .. } if is_computed(engine, null.span()) => PipedData::NoItem,
             NuValue::List { vals, .. } => PipedData::List(Box::new(vals.into_iter().map(read))),
             // No command takes these numbers, so the one item is an error.
-            NuValue::Range { .. } => PipedData::List(Box::new(std::iter::once(read(value)))),
+            range @ NuValue::Range { .. } => PipedData::List(Box::new(std::iter::once(read(range)))),
             // The closure of `rolling-restart` must be able to move the leadership away from its member.
-            NuValue::Record { .. } if is_closure_input(value.span()) => PipedData::Item(Value::Null),
+            record @ NuValue::Record { .. } if is_closure_input(record.span()) => PipedData::Item(Value::Null),
             // The item of a loop can have any type.
             NuValue::Record { val, .. } => {
                 let fields =

@@ -1,6 +1,5 @@
 //! Converts results of core into Nushell pipelines.
 
-use std::io::Write;
 use std::time::{Duration, Instant};
 
 use etcdsh_core::args::Kind;
@@ -9,24 +8,18 @@ use etcdsh_core::frontend::standard_streams::StandardStreams;
 use etcdsh_core::report::{Column, OperationOutput, ReportShape};
 use etcdsh_core::stream::ValueStream;
 use nu_plugin::EngineInterface;
-use nu_protocol::{
-    HandlerGuard, LabeledError, ListStream, PipelineData, PipelineMetadata, Signals, Span, Value as NuValue,
-};
-use rustix::process::{Signal, getppid, kill_process};
+use nu_protocol::{HandlerGuard, LabeledError, ListStream, PipelineData, PipelineMetadata, Span, Value as NuValue};
 
 use crate::call::ArgumentSpans;
 use crate::columns::{ColumnOrder, arrange_result};
 use crate::error::to_labeled_error;
-use crate::prompt::find_last_input;
+use crate::interruption::ShellInterrupt;
 use crate::value::to_nu;
 use crate::wire::NushellVersion;
 
 /// Limits for buffering the first rows of a stream, to see whether it ends soon.
 const MAX_BUFFERED_ROWS: usize = 1000;
 const MAX_BUFFERING_TIME: Duration = Duration::from_millis(50);
-/// Nushell lets a stream run 100 rows ahead of its reader, and twice as far if that reader is a plugin.
-const ERROR_REPETITIONS: usize = 250;
-const MAX_INTERRUPT_TIME: Duration = Duration::from_secs(10);
 
 /// Converts a result into a pipeline.
 ///
@@ -62,22 +55,22 @@ pub fn to_pipeline(
     }
 
     let order = ColumnOrder::for_table(shape.columns());
-    let is_interrupt_enough =
-        nushell.ends_script_on_interrupt() || find_last_input(engine, spans.head_span()).is_some();
-    let stop = if is_interrupt_enough { Signal::INT } else { Signal::TERM };
-    let rest = RemainingRows {
-        stream,
-        spans: spans.clone(),
-        signals: engine.signals().clone(),
-        stop,
-        failure: None,
-        _held: held,
-    };
+    let rest = RemainingRows { stream, spans: spans.clone(), _held: held };
+    let rest = ShellInterrupt::new(engine, nushell, spans.head_span()).end_at_error(rest, spans.head_span());
     let rows = rows.into_iter().chain(rest).map(move |mut row| {
         order.apply(&mut row);
         row
     });
     Ok(PipelineData::list_stream(ListStream::new(rows, spans.head_span(), engine.signals().clone()), metadata))
+}
+
+/// Replaces fields of a record.
+pub(crate) fn replace_fields<'n>(result: &mut PipelineData, fields: impl IntoIterator<Item = (&'n str, NuValue)>) {
+    if let PipelineData::Value(NuValue::Record { val, .. }, _) = result {
+        for (name, value) in fields {
+            val.to_mut().insert(name, value);
+        }
+    }
 }
 
 /// Returns the columns that a wide table keeps: `cluster`, `name`, `error`, and columns with a fixed set of words, such
@@ -122,55 +115,16 @@ fn buffer_rows(stream: &mut ValueStream, span: Span) -> Result<BufferedRows> {
 struct RemainingRows {
     stream: ValueStream,
     spans: ArgumentSpans,
-    signals: Signals,
-    /// Ends the pipeline or script.
-    stop: Signal,
-    failure: Option<StreamFailure>,
     _held: (HandlerGuard, StandardStreams),
 }
 
 impl Iterator for RemainingRows {
-    type Item = NuValue;
+    type Item = Result<NuValue, Box<LabeledError>>;
 
-    fn next(&mut self) -> Option<NuValue> {
-        let span = self.spans.head_span();
-        if self.failure.is_none() {
-            match self.stream.next()? {
-                Ok(row) => return Some(to_nu(row, span)),
-                Err(error) => {
-                    self.failure = Some(StreamFailure { error: to_labeled_error(error, &self.spans), sent: 0 })
-                }
-            }
-        }
-
-        let failure = self.failure.as_mut()?;
-        if failure.sent == ERROR_REPETITIONS {
-            interrupt_shell(&failure.error, self.stop, &self.signals);
-            return None;
-        }
-        failure.sent += 1;
-        Some(NuValue::error(failure.error.clone().into(), span))
-    }
-}
-
-/// The error of a stream, which a plugin can send only as a row. A command that raises it drops the stream, so it is
-/// repeated until Nushell has either done that, or has evidently read past it.
-struct StreamFailure {
-    error: LabeledError,
-    sent: usize,
-}
-
-/// Ends the pipeline or script as Ctrl-C does, so that it does not go on with a part of the rows.
-fn interrupt_shell(error: &LabeledError, stop: Signal, signals: &Signals) {
-    // Nushell would show only that it was interrupted.
-    let help = error.help.as_ref().map(|help| format!("\n  help: {help}")).unwrap_or_default();
-    let _ = writeln!(std::io::stderr(), "error: rows are missing, so the pipeline is interrupted: {}{help}", error.msg);
-    let Some(shell) = getppid() else { return };
-    let _ = kill_process(shell, stop);
-
-    // If the stream ended first, the script could go on until the signal arrives.
-    let start = Instant::now();
-    while !signals.interrupted() && start.elapsed() < MAX_INTERRUPT_TIME {
-        std::thread::park_timeout(Duration::from_millis(5));
+    fn next(&mut self) -> Option<Self::Item> {
+        Some(match self.stream.next()? {
+            Ok(row) => Ok(to_nu(row, self.spans.head_span())),
+            Err(error) => Err(Box::new(to_labeled_error(error, &self.spans))),
+        })
     }
 }

@@ -1,9 +1,10 @@
 //! Builds command signatures and help texts from operation specs.
 
 use etcdsh_core::args::{Kind, Param};
+use etcdsh_core::catalogue::COMMAND_PARAM;
 use etcdsh_core::change::ChangeReport;
 use etcdsh_core::frontend::fail_on::list_script_params;
-use etcdsh_core::operation::{CatalogueEntry, may_refuse_null};
+use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::report::{Column, ReportShape, Row};
 use etcdsh_core::spec::OperationTarget;
 use nu_protocol::{Category, Completion, Flag, PositionalArg, Signature, Span, SyntaxShape, Type};
@@ -37,7 +38,9 @@ pub fn build_signature(entry: &CatalogueEntry, name: &str) -> Signature {
         signature = if param.positional {
             signature.param(build_positional(entry, param))
         } else {
-            signature.param(build_flag(param, entry.accepts_piped(param)))
+            let mut flag = build_flag(param, entry.param_list.is_omitted_by_null(param));
+            flag.required &= !entry.accepts_piped(param);
+            signature.param(flag)
         };
     }
     signature
@@ -50,8 +53,10 @@ fn list_types(entry: &CatalogueEntry) -> Vec<(Type, Type)> {
     }
 
     // A secret can come through the pipeline, and never as an argument.
-    let takes_input =
-        entry.spec.input.is_some() || entry.spec.target == OperationTarget::ClusterOrFile || entry.asks_for_secret();
+    let takes_input = entry.spec.input.is_some()
+        || entry.spec.target == OperationTarget::ClusterOrFile
+        || entry.asks_for_secret()
+        || entry.has_param(COMMAND_PARAM);
     // Nushell refuses all other input, unless `nothing` is the only type. So `any` lets a loop pass its item.
     let input = if takes_input { Type::Any } else { Type::Nothing };
 
@@ -80,13 +85,13 @@ fn build_positional(entry: &CatalogueEntry, param: &Param) -> nu_protocol::Param
     argument.optional()
 }
 
-pub(crate) fn build_flag(param: &Param, may_be_piped: bool) -> Flag {
+pub(crate) fn build_flag(param: &Param, is_omitted_by_null: bool) -> Flag {
     let mut flag = Flag::new(to_flag_name(param.name)).desc(translate_text(param.trimmed_doc()));
     if param.kind == Kind::Profile {
         flag.desc.push_str(" Nushell also reads profiles from $env.config.plugins.etcd.profiles.");
     }
 
-    flag.required = param.required && !may_be_piped;
+    flag.required = param.required;
     flag.short = param.short_flag();
     if param.kind == Kind::Bool {
         return flag;
@@ -95,7 +100,7 @@ pub(crate) fn build_flag(param: &Param, may_be_piped: bool) -> Flag {
     flag.completion = fixed_completion(param.kind);
     flag.default_value = param.default_value().map(|value| to_nu(value, Span::unknown()));
     let shape = choose_syntax(param);
-    flag.arg(if may_be_piped || may_refuse_null(param) { accept_null(shape) } else { shape })
+    flag.arg(if is_omitted_by_null { shape } else { accept_null(shape) })
 }
 
 /// Lets a null reach core. Since 0.116, Nushell otherwise omits the flag, and `--profile $env.UNSET?` would select the
@@ -220,6 +225,7 @@ pub fn extra_description(entry: &CatalogueEntry) -> String {
         None if entry.spec.target == OperationTarget::ClusterOrFile => {
             Some("the bytes of a snapshot, in place of `--db`")
         }
+        None if entry.has_param(COMMAND_PARAM) => Some("anything, and is passed to the closure"),
         None => None,
     };
     if let Some(input) = input {

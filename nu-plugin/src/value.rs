@@ -7,6 +7,7 @@ use nu_protocol::engine::Closure;
 use nu_protocol::{IntoSpanned, Span, Spanned, Value as NuValue};
 
 use crate::syntax::translate_text;
+use crate::wire::open_value;
 
 /// Converts a value of core into a Nushell value.
 pub fn to_nu(value: Value, span: Span) -> NuValue {
@@ -48,7 +49,7 @@ impl NuValueReader {
     /// The type is unsupported, or the value is a Nushell error.
     pub fn read_value(&mut self, value: NuValue) -> Result<Value> {
         let span = value.span();
-        Ok(match value {
+        Ok(match open_value(value) {
             NuValue::Nothing { .. } => Value::Null,
             NuValue::Bool { val, .. } => Value::Bool(val),
             NuValue::Int { val, .. } => Value::Int(val),

@@ -3,7 +3,9 @@
 //! version.
 
 mod batches;
+mod failed_streams;
 mod msgpack;
+mod sealed;
 mod translate;
 mod version;
 
@@ -24,8 +26,12 @@ use parking_lot::Mutex;
 use rmpv::Value as Tree;
 
 use self::batches::BatchedOutput;
+use self::failed_streams::FlaggedStreams;
+pub use self::failed_streams::flag_next_result;
 use self::msgpack::{EncodingName, encode_compactly, encode_message};
-use self::translate::{decode_input, find, unseal_closures};
+pub use self::sealed::open_value;
+use self::sealed::{has_sealed_part, unseal_message};
+use self::translate::{decode_input, encode_hello, find};
 pub use self::version::NushellVersion;
 
 /// The name of the encoding, after its length.
@@ -65,8 +71,8 @@ pub fn serve_nushell<P: Plugin>(make_plugin: impl FnOnce(NushellVersion) -> P) -
     let plugin = make_plugin(version.clone());
 
     let is_tested = !version.is_untested();
-    let writer =
-        MessageWriter { output: Arc::new(Mutex::new(BatchedOutput::new(output))), version, is_tested, is_stdout };
+    let output = Arc::new(Mutex::new(BatchedOutput::new(output)));
+    let writer = MessageWriter { output, flagged: Arc::default(), version, is_tested, is_stdout };
     let hello = Some(PluginInput::Hello(ProtocolInfo::default()));
     let reader = MessageReader { input, hello, streams: HashSet::new(), writer: writer.clone() };
 
@@ -112,6 +118,7 @@ impl PluginRead<PluginInput> for MessageReader {
             if let Some(message) = message
                 && self.track_streams(&message)?
             {
+                self.writer.flagged.lock().note_message(&message);
                 return Ok(Some(message));
             }
         }
@@ -171,6 +178,7 @@ impl MessageReader {
 #[derive(Clone)]
 struct MessageWriter {
     output: Arc<Mutex<BatchedOutput<Output>>>,
+    flagged: Arc<Mutex<FlaggedStreams>>,
     version: NushellVersion,
     /// Follows from the version, which is too slow to look up for each row.
     is_tested: bool,
@@ -187,12 +195,6 @@ impl MessageWriter {
     /// Returns the message in the form that this Nushell needs, if that differs.
     fn adapt_message(&self, message: &PluginOutput) -> Option<PluginOutput> {
         let (id, mut response) = match message {
-            PluginOutput::Hello(info) => {
-                return Some(PluginOutput::Hello(ProtocolInfo {
-                    version: self.version.as_str().to_owned(),
-                    ..info.clone()
-                }));
-            }
             PluginOutput::CallResponse(id, response) if !self.version.has_union_types() || !self.is_tested => {
                 (*id, response.clone())
             }
@@ -225,12 +227,16 @@ impl MessageWriter {
 
 impl PluginWrite<PluginOutput> for MessageWriter {
     fn write(&self, message: &PluginOutput) -> Result<(), ShellError> {
-        if let PluginOutput::EngineCall {
-            call: EngineCall::CallDecl { .. } | EngineCall::EvalClosure { .. } | EngineCall::AddEnvVar(..),
-            ..
-        } = message
-        {
-            let bytes = unseal_closures(message).map_err(|msg| ShellError::PluginFailedToEncode { msg })?;
+        if let PluginOutput::EngineCall { id, call: EngineCall::CallDecl { .. }, .. } = message {
+            self.flagged.lock().note_call(*id);
+        }
+
+        let translated = match message {
+            PluginOutput::Hello(info) => Some(encode_hello(info, self.version.as_str())),
+            _ => has_sealed_part(message).then(|| unseal_message(message)),
+        };
+        if let Some(bytes) = translated {
+            let bytes = bytes.map_err(|msg| ShellError::PluginFailedToEncode { msg })?;
             return self.output.lock().begin_message(message).write_all(&bytes).map_err(to_shell_error);
         }
 

@@ -1,83 +1,39 @@
 //! `etcd with`: a block whose commands share a connection, and a dry run.
 
-use std::collections::HashMap;
-use std::sync::Arc;
-
 use etcdsh_core::args::{Args, DRY_RUN};
-use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::catalogue::find_entry;
-use etcdsh_core::codes;
-use etcdsh_core::error::{Error, ErrorInfo, Result, SendState};
-use etcdsh_core::file::random_suffix;
-use etcdsh_core::frontend::script_dry_run::{DRY_RUN_VARIABLE, PREDICTION_VARIABLE, ScriptDryRun, is_dry_run_forced};
+use etcdsh_core::error::{Error, Result};
+use etcdsh_core::frontend::script_dry_run::is_dry_run_forced;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::profile::ConnectionSettings;
 use etcdsh_core::program::VariableMap;
 use nu_plugin::{DynamicCompletionCall, EngineInterface, EvaluatedCall, PluginCommand};
 use nu_protocol::engine::{ArgType, Closure};
 use nu_protocol::{
-    DynamicSuggestion, Example, LabeledError, PipelineData, ShellError, Signature, Spanned, SyntaxShape, Type,
+    ByteStream, DynamicSuggestion, Example, LabeledError, ListStream, PipelineData, ShellError, Signals, Signature,
+    Spanned, SyntaxShape, Type, Value as NuValue,
 };
-use parking_lot::Mutex;
 
+use crate::block::RunningBlock;
 use crate::call::{ArgumentSpans, parse_call};
 use crate::closure::call_with_variables;
-use crate::error::{qualify_code, to_labeled_error};
+use crate::error::to_labeled_error;
+use crate::interruption::{ShellInterrupt, pass_on_exit};
 use crate::settings::CallerShell;
-use crate::{EtcdPlugin, complete, signature};
+use crate::wire::flag_next_result;
+use crate::{EtcdPlugin, complete, signature, skipped};
 
 const DETAILS: &str = "\
-With --dry-run, Nushell's other commands and external programs do run. To skip them, test $env.ETCDSH_DRY_RUN?, which is set \
-only in a dry run.
+The block gets the input, and its result is returned, as with do. A command that names a cluster itself uses that one. If the \
+block fails or is interrupted, its changes are listed, with each member that it has left stopped, removed or a learner. \
+Nushell's exit interrupts the script, and its code is lost.
 
-The etcd commands then change nothing, and each sees the predicted result of those before it. No option of a command turns \
-that off, and an etcdsh that the block starts makes no change either. A command with a plain --dry-run is a preview, which the \
-later ones do not see.
+With --dry-run, the etcd commands change nothing. Each sees the predicted result of those before it, and fails if the real run \
+would be refused. No option of a command turns that off, and an etcdsh that the block starts makes no change either. A command \
+with a plain --dry-run is a preview, which returns its refusals, and which the later commands do not see.
 
-A command that names a cluster itself uses that one. The block's result is collected before it is returned. \
-Nushell's exit does not work inside the block, so return a value and exit after it.";
-
-/// The dry runs of the blocks that are running, by the value of their variable.
-#[derive(Default)]
-pub(crate) struct RunningBlocks(Mutex<HashMap<String, Arc<ScriptDryRun>>>);
-
-impl RunningBlocks {
-    /// Returns the dry run of the block around a call. Another Nushell that a block has started has none.
-    ///
-    /// # Errors
-    /// The block has ended, or the plugin was restarted.
-    pub(crate) fn find_dry_run(&self, dirs: &CallerDirs) -> Result<Option<Arc<ScriptDryRun>>> {
-        match dirs.variables.read_exactly(PREDICTION_VARIABLE) {
-            Some(name) if name.starts_with(&name_shell()) => {
-                Ok(Some(self.0.lock().get(&name).cloned().ok_or(PredictionLost)?))
-            }
-            _ => Ok(None),
-        }
-    }
-}
-
-fn name_shell() -> String {
-    format!("{}-", std::os::unix::process::parent_id())
-}
-
-#[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the prediction of the dry run is lost, because its block has ended or the plugin was restarted")]
-#[info(code = "dry_run_ignored", sent = SendState::Never)]
-#[help("run the block again; outside of one, first run hide-env {DRY_RUN_VARIABLE} {PREDICTION_VARIABLE}")]
-struct PredictionLost;
-
-/// Nushell passes `exit` to a plugin as an internal error, without its exit code.
-fn explain_exit(error: ShellError, block: &Spanned<Closure>) -> LabeledError {
-    let error = LabeledError::from(error);
-    if error.code.as_deref() != Some("nu::shell::exit") {
-        return error;
-    }
-
-    LabeledError::new("exit cannot end Nushell from inside a block")
-        .with_code(qualify_code(codes::CLOSURE_FAILED))
-        .with_label("this block has called exit", block.span)
-        .with_help("leave the block with return and a value, and call exit after it")
-}
+Nushell's other commands and external programs do run in a dry run. To skip them, test $env.ETCDSH_DRY_RUN?, which is set only \
+in a dry run.";
 
 pub(crate) struct WithCommand;
 
@@ -98,6 +54,45 @@ impl WithCommand {
     }
 }
 
+/// Lets a block last as long as its result. The commands in a stream run only while it is read.
+#[expect(clippy::result_large_err, reason = "Nushell's streams have this error type")]
+fn keep_block_running(
+    result: PipelineData,
+    block: RunningBlock,
+    prepare_interrupt: impl FnOnce() -> ShellInterrupt,
+) -> PipelineData {
+    // After Ctrl-C, the source ends once its running change has stopped, which the list of changes has to wait for.
+    let signals = Signals::empty();
+
+    match result {
+        PipelineData::ListStream(rows, metadata) => {
+            let span = rows.span();
+            let rows = rows.into_iter().map(move |mut row| {
+                if block.state.dry_run.is_some() {
+                    skipped::remove_fields(&mut row);
+                }
+                if let NuValue::Error { error, .. } = row { Err(Box::new((*error).into())) } else { Ok(row) }
+            });
+            let rows = prepare_interrupt().end_at_error(rows, span);
+            PipelineData::list_stream(ListStream::new(rows, span, signals), metadata)
+        }
+        PipelineData::ByteStream(bytes, metadata) => {
+            let span = bytes.span();
+            let kind = bytes.type_();
+            let chunks = bytes.chunks().into_iter().flatten().map(move |chunk: Result<NuValue, ShellError>| {
+                let _running = &block;
+                chunk?.coerce_into_binary()
+            });
+            PipelineData::byte_stream(ByteStream::from_result_iter(chunks, span, signals, kind), metadata)
+        }
+        PipelineData::Value(mut value, metadata) if block.state.dry_run.is_some() => {
+            skipped::remove_fields(&mut value);
+            PipelineData::value(value, metadata)
+        }
+        complete => complete,
+    }
+}
+
 impl PluginCommand for WithCommand {
     type Plugin = EtcdPlugin;
 
@@ -112,7 +107,7 @@ impl PluginCommand for WithCommand {
             .required("block", SyntaxShape::Closure(Some(Vec::new())), "The commands to run.")
             .switch("dry-run", "Let no etcd command of the block change anything.", Some('n'));
         for param in ConnectionSettings::PARAMS {
-            signature = signature.param(signature::build_flag(param, false));
+            signature = signature.param(signature::build_flag(param, param.is_omitted_by_null()));
         }
         signature
     }
@@ -147,26 +142,28 @@ impl PluginCommand for WithCommand {
         call: &EvaluatedCall,
         input: PipelineData,
     ) -> Result<PipelineData, LabeledError> {
-        let block: Spanned<Closure> = call.req(0)?;
+        let closure: Spanned<Closure> = call.req(0)?;
         let mut spans = ArgumentSpans::new(call.head);
         let mut prepare = || {
             let shell = CallerShell::new(engine)?;
-            let outer = plugin.blocks.find_dry_run(&shell.dirs)?;
+            let outer = plugin.blocks.find_block(&shell.dirs)?;
             Ok((Self::list_variables(&shell, call, &mut spans)?, is_dry_run_forced(&shell.dirs), outer))
         };
         let (mut variables, is_forced, outer) = prepare().map_err(|error| to_labeled_error(error, &spans))?;
 
-        let name = name_shell() + &random_suffix();
-        if is_forced || call.has_flag("dry-run")? {
-            plugin.blocks.0.lock().insert(name.clone(), outer.unwrap_or_default());
-            variables.insert(DRY_RUN_VARIABLE.to_owned(), "true".to_owned());
-            variables.insert(PREDICTION_VARIABLE.to_owned(), name.clone());
-        }
+        let block = plugin.blocks.start_block(outer, is_forced || call.has_flag("dry-run")?, engine.signals());
+        variables.extend(block.list_variables());
+        flag_next_result(&block.state.has_stream_failed);
 
-        let result = call_with_variables(engine, &block, variables, None, input);
-        plugin.blocks.0.lock().remove(&name);
-        let (value, metadata) = result.map_err(|error| explain_exit(error, &block))?;
-        Ok(PipelineData::value(value, metadata))
+        match call_with_variables(engine, &closure, variables, None, input) {
+            Ok(result) => {
+                Ok(keep_block_running(result, block, || ShellInterrupt::new(engine, &plugin.nushell, call.head)))
+            }
+            Err(error) => {
+                block.report_failure();
+                Err(pass_on_exit(error.into(), engine, &plugin.nushell, call.head))
+            }
+        }
     }
 
     #[expect(deprecated, reason = "Nushell marks its completion hook as experimental in this way")]

@@ -3,6 +3,7 @@
 
 pub mod aggregates;
 pub mod assertions;
+pub mod capabilities;
 pub mod caught;
 pub mod check;
 pub mod cleanup;
@@ -33,6 +34,7 @@ pub mod script_io;
 pub mod session;
 pub mod simulation;
 pub mod sized_functions;
+mod skipped;
 pub mod source;
 pub mod stop_reason;
 pub mod stream;

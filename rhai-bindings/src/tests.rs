@@ -23,8 +23,9 @@ use parking_lot::Mutex;
 use rhai::{Dynamic, Map};
 use rstest::rstest;
 
+use crate::script::capabilities::GrantedCapabilities;
 use crate::script::engine::{Interpreter, ScriptFailure, run_on_deep_stack};
-use crate::script::session::{GrantedCapabilities, ScriptSession, SessionSetup};
+use crate::script::session::{ScriptSession, SessionSetup};
 use crate::script::stop_reason::StopReason;
 use crate::terminal::interrupt::InterruptState;
 

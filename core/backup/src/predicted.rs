@@ -27,7 +27,7 @@ pub fn record_changes<'p>(
     saved: Option<BackupFile>,
     deleted: impl IntoIterator<Item = &'p PathBuf>,
 ) {
-    let Some(locations) = find_locations(ctx).filter(|_| ctx.prediction.is_some_and(|usage| usage.is_step)) else {
+    let Some(locations) = find_locations(ctx).filter(|_| ctx.is_predicted_step()) else {
         return;
     };
 

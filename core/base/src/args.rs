@@ -3,6 +3,7 @@
 //! handled here for all front ends.
 
 mod de;
+mod null;
 
 use std::borrow::Cow;
 
@@ -10,6 +11,7 @@ use crate::error::{ErrorInfo, find_similar_name};
 use crate::value::{Record, Value, parse_elapsed, parse_size};
 
 pub use de::{from_record, from_value};
+pub use null::{ALL_OPTIONS, SuggestOptionalFn};
 
 /// One parameter of an operation.
 #[derive(Debug, Clone, Copy)]
@@ -196,6 +198,7 @@ pub struct ParamList {
     fits: FitsFn,
     /// Parameters that the front end handles itself.
     front_end: (&'static [Param], FitsFn),
+    omitted_by_null: &'static [&'static str],
 }
 
 type FitsFn = fn(&str, Value) -> Result<(), BadArgument>;
@@ -212,12 +215,13 @@ impl ParamList {
             params: [A::PARAMS, B::PARAMS, A::SHARED_PARAMS],
             fits: fits_both::<A, B>,
             front_end: (&[], NoArgs::fits),
+            omitted_by_null: &[],
         }
     }
 
     /// Returns the parameters that `A` and `B` declare.
     pub const fn for_groups<A: Args, B: Args>() -> Self {
-        ParamList { params: [A::PARAMS, B::PARAMS, &[]], fits: fits_both::<A, B>, front_end: (&[], NoArgs::fits) }
+        ParamList { params: [A::PARAMS, B::PARAMS, &[]], ..Self::for_both::<A, B>() }
     }
 
     /// Adds the parameters of `A`, which the front end takes out of a call before the operation runs.

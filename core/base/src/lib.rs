@@ -47,5 +47,6 @@ pub mod units;
 pub mod value;
 pub mod version;
 pub mod wait;
+pub mod watchdog;
 
 pub use error::{Error, Result};

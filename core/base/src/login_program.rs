@@ -2,7 +2,6 @@
 //! they can prompt. One that does not succeed is ended with all its processes, even if etcdsh is killed.
 
 mod terminal;
-mod watchdog;
 
 use std::io;
 use std::os::unix::process::ExitStatusExt;
@@ -20,9 +19,9 @@ use zeroize::Zeroizing;
 
 use crate::units::escape_text;
 use crate::wait::sleep;
+use crate::watchdog::ProcessWatchdog;
 pub use terminal::LentTerminal;
 pub(crate) use terminal::is_terminal_lent;
-use watchdog::ProcessWatchdog;
 
 /// The time to wait for more output after a program has ended. A browser that it has started may keep the pipe open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);

@@ -39,7 +39,7 @@ impl ProcessTree {
     }
 
     /// Returns the IDs of the processes that still run.
-    pub(crate) fn list_running(&self) -> Vec<i32> {
+    pub fn list_running(&self) -> Vec<i32> {
         self.signal_running(None);
         self.found.lock().iter().map(|(id, _)| *id).collect()
     }

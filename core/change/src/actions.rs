@@ -184,6 +184,16 @@ impl ChangeAction {
         }
     }
 
+    pub fn starts_member(&self, name: &str) -> bool {
+        match self {
+            Self::Restore(RestoreStep::StartMembers { members })
+            | Self::Recovery(RecoveryStep::StartWithData { members, .. }) => {
+                members.iter().any(|started| started == name)
+            }
+            _ => self.traits().starts_process && self.host_name() == Some(name),
+        }
+    }
+
     /// Returns true if it takes the data or the membership of a member away.
     pub(crate) fn replaces_member(&self) -> bool {
         matches!(

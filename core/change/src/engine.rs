@@ -28,6 +28,7 @@ use etcdsh_base::value::to_value;
 use etcdsh_base::wait::sleep;
 use etcdsh_client::rpc::{Cluster, StatusResponse};
 use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::call::script::StartedRun;
 use etcdsh_observe::local_history::runs::{RunRecord, list_runs};
 use etcdsh_observe::members::{ObserveDepth, observe_cluster};
 use etcdsh_observe::ready_pods::report_unready_pods;
@@ -140,6 +141,7 @@ pub(crate) fn execute_plan<'a>(
         let selection = (ctx.current_profile)().as_ref().map(etcdsh_client::profile::StoredSelection::new);
         journal.write_entry(JournalEntry::Plan { plan, allow: approved.allowed_codes(), resumes, selection })?;
         safety_snapshots::record_recipients(ctx, plan, &journal)?;
+        add_to_script(ctx, plan, before, &journal);
         let mut report = ChangeReport::new(plan, before, Some(journal.path()));
 
         let end_before_steps = |error: &Error| {
@@ -195,6 +197,21 @@ pub(crate) fn execute_plan<'a>(
         run.encrypt_snapshots(journal, &mut report).await;
         Ok(run.summarize_success(report))
     })
+}
+
+/// Tells the script of the call about a run that starts.
+fn add_to_script(ctx: &CallContext<'_>, plan: &ChangePlan, before: &ClusterView, journal: &RunJournal) {
+    let Some(runs) = ctx.script_runs else { return };
+
+    // A script can write very many keys.
+    let members = if plan.only_writes_keys() { &[] } else { before.members.as_slice() };
+    runs.add_run(StartedRun {
+        journal: journal.path().to_owned(),
+        cluster: ctx.name_source(),
+        has_hosts: ctx.require_settings().is_ok_and(|profile| profile.hosts.is_some()),
+        members: members.iter().map(|listed| listed.member.clone()).collect(),
+        titles: plan.steps.iter().map(|step| step.describe_in_words(before)).collect(),
+    });
 }
 
 /// Lets the user confirm a destructive plan, if the profile demands that.

@@ -59,6 +59,7 @@ use crate::gate::stale_plan::ServingQuorum;
 use crate::plan::hosts::observe_member_hosts;
 use crate::report::QuorumReport;
 use crate::simulate::pending_steps::PendingSteps;
+use crate::simulate::rejected_writes::WriteRejection;
 
 pub use actions::ChangeAction;
 pub use actions::access::PasswordRequest;
@@ -367,8 +368,8 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
         report.join_summary()
     }
 
-    fn check_report(report: &ChangeReport) -> Result<()> {
-        report.check_complete()
+    fn check_report(ctx: &CallContext<'_>, report: &ChangeReport) -> Result<()> {
+        report.check_complete(ctx)
     }
 }
 
@@ -397,16 +398,16 @@ fn run_in_context<'a>(
 
         match change(ctx).await {
             Err(error) if is_dry_run && may_follow_from_dry_run(ctx, &error) => {
-                report_unchecked(ctx, name, &error).await
+                report_unchecked(ctx, name, &error.to_single_line()).await
             }
             done => done.map(|report| report.with_summary(&ctx.name_source())),
         }
     })
 }
 
-async fn report_unchecked(ctx: &CallContext<'_>, name: &'static str, error: &Error) -> Result<ChangeReport> {
+/// Reports a step of a script's dry run whose input an earlier step may have created.
+pub async fn report_unchecked(ctx: &CallContext<'_>, name: &'static str, problem: &str) -> Result<ChangeReport> {
     let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?;
-    let problem = error.to_single_line();
     let summary =
         format!("{name} was not checked, because it may depend on a change that this dry run has not made: {problem}");
     Ok(ChangeReport { summary, would_change: true, ..report_dry_run(ChangePlan::new(name, &view), &view, &[]) })
@@ -417,12 +418,8 @@ fn may_follow_from_dry_run(ctx: &CallContext<'_>, error: &Error) -> bool {
     if error.code() == codes::KEYS_CHANGED {
         return simulate::predicted_steps::follows_writes(ctx);
     }
-    ctx.follows_dry_run && (MISSING_INPUT_CODES.contains(&error.code()) || error.argument_name() == Some("lease"))
+    ctx.follows_dry_run && (error.code() == codes::LEASE_NOT_FOUND || error.argument_name() == Some("lease"))
 }
-
-/// The errors for something that an earlier change can create.
-const MISSING_INPUT_CODES: [&str; 4] =
-    [codes::LEASE_NOT_FOUND, codes::MEMBER_NOT_FOUND, codes::ROLE_NOT_FOUND, codes::USER_NOT_FOUND];
 
 /// Observes the cluster, plans the change, and carries it out. This is compiled for each change, so what does not
 /// depend on `C` is in other functions.
@@ -579,7 +576,9 @@ async fn complete_dry_run(
     password: Option<PasswordRequest>,
 ) -> Result<ChangeReport> {
     let rejections = ctx.run_cancellable(simulate::rejected_writes::predict_rejections(ctx, view, &plan)).await?;
-    plan.refusals.extend(rejections);
+    if !ctx.is_predicted_step() {
+        plan.refusals.extend(rejections.iter().map(WriteRejection::to_refusal));
+    }
     Box::pin(simulate::preview::add_preview(ctx, view, &mut plan, options.wait.to_duration())).await;
 
     // The dry run of a script has not written its files.
@@ -596,7 +595,15 @@ async fn complete_dry_run(
         _ => None,
     });
     let pending = Box::pin(PendingSteps::read(ctx, &plan, view)).await;
-    let report = pending.put_into(report_dry_run(plan.clone(), view, &options.allow), view);
+    let report = pending.put_into(report_awaiting_catch_up(ctx, &plan, view, &options.allow), view);
+    // The real run gets this error from etcd, after its own checks have passed.
+    if report.ok
+        && ctx.is_predicted_step()
+        && let Some(rejection) = rejections.into_iter().next()
+    {
+        return Err(rejection.into());
+    }
+
     let member_id = if report.ok { simulate::predicted_steps::record_plan(ctx, &plan, view)? } else { None };
     Ok(ChangeReport { start, member_id, diff: plan.diff, ..report })
 }
@@ -663,6 +670,20 @@ pub fn report_dry_run(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode
     let refusals =
         plan::guard::approve_plan(plan, view, allow).err().map(|refused| refused.refusals).unwrap_or_default();
     ChangeReport { ok: refusals.is_empty(), refusals, after: QuorumReport::from_view(&after), ..report }
+}
+
+/// Builds the report of a dry run whose real run waits for members that lag. A step of a script is not refused for them.
+fn report_awaiting_catch_up(
+    ctx: &CallContext<'_>,
+    plan: &ChangePlan,
+    view: &ClusterView,
+    allow: &[RefusalCode],
+) -> ChangeReport {
+    let report = report_dry_run(plan.clone(), view, allow);
+    if !report.ok && ctx.is_predicted_step() && plan::guard::approve_after_catch_up(plan.clone(), view, allow).is_ok() {
+        return ChangeReport { ok: true, refusals: Vec::new(), ..report };
+    }
+    report
 }
 
 fn predict_view(plan: &ChangePlan, view: &ClusterView) -> ClusterView {

@@ -13,6 +13,7 @@ use etcdsh_base::severity::Severity;
 use etcdsh_base::units::{ElapsedTime, quote_argument};
 use etcdsh_base::value::{Record, Value, to_value};
 use etcdsh_base::{codes, record};
+use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::diagnosis::describe_wrong_cluster;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::state::MemberState;
@@ -358,12 +359,14 @@ impl ChangeReport {
         self.severity = Some(Severity::Warning);
     }
 
-    /// Checks that a run has done its whole job. The command line shows the report in spite of the error.
+    /// Checks that a run has done its whole job, or that a step of a script would. The command line shows the report
+    /// in spite of the error.
     ///
     /// # Errors
     /// A part was left out.
-    pub fn check_complete(&self) -> Result<(), Error> {
-        if !self.executed || self.left_out.is_empty() {
+    pub fn check_complete(&self, ctx: &CallContext<'_>) -> Result<(), Error> {
+        let has_effect = self.executed || (self.ok && ctx.is_predicted_step());
+        if !has_effect || self.left_out.is_empty() {
             return Ok(());
         }
 

@@ -15,9 +15,7 @@ use etcdsh_observe::state::cluster_choice::JoiningMember;
 use etcdsh_observe::view::{ClusterView, MemberView};
 use serde::Deserialize;
 
-use crate::actions::recover_cluster::RecoveryStep;
 use crate::actions::restart_hook::HOOK_PARAMS;
-use crate::actions::restore_cluster::RestoreStep;
 use crate::actions::{AwaitHealthy, ChangeAction, MemberSelector, PromoteMember, RemoveMember};
 use crate::plan::resume::list_begun;
 use crate::report::SAME_CLOSURE;
@@ -153,16 +151,6 @@ fn is_down(view: &ClusterView, member: &MemberView) -> bool {
     !member.is_serving() && !view.is_not_reached(member) && view.rejection().is_none()
 }
 
-fn starts_member(action: &ChangeAction, name: &str) -> bool {
-    match action {
-        ChangeAction::Restore(RestoreStep::StartMembers { members })
-        | ChangeAction::Recovery(RecoveryStep::StartWithData { members, .. }) => {
-            members.iter().any(|started| started == name)
-        }
-        _ => action.traits().starts_process && action.host_name() == Some(name),
-    }
-}
-
 /// The plan of a run, and how far it has come together with the runs that it resumed.
 pub struct RunProgress<'r> {
     run: &'r RunRecord,
@@ -188,7 +176,7 @@ impl<'r> RunProgress<'r> {
     pub fn list_left(&self) -> Vec<(String, HalfDoneState)> {
         let mut left = Vec::new();
         for new in self.list_pending() {
-            let state = if self.has_begun(|action| starts_member(action, &new.name)) {
+            let state = if self.has_begun(|action| action.starts_member(&new.name)) {
                 HalfDoneState::NotPromoted
             } else if self.may_have_added(&new) {
                 HalfDoneState::NotStarted
@@ -219,7 +207,7 @@ impl<'r> RunProgress<'r> {
         let done = later.iter().flat_map(|later| &later.steps).filter(|step| step.outcome.as_deref() == Some("done"));
         let done: Vec<_> = done.filter_map(|step| ChangeAction::deserialize(&step.action).ok()).collect();
         let mut stopped = self.list_stopped();
-        stopped.retain(|name| !done.iter().any(|action| starts_member(action, name)));
+        stopped.retain(|name| !done.iter().any(|action| action.starts_member(name)));
         let has_successor = list_joining(&self.planned).iter().any(|new| {
             let listed = view.find_by_peer_urls(&new.peer_urls);
             listed.is_some_and(|listed| !listed.member.is_learner && !self.removes(listed))
@@ -324,7 +312,7 @@ impl<'r> RunProgress<'r> {
             let who = MemberSelector::At { name: new.name.clone(), peer_urls: new.peer_urls.clone() };
             let promotion = ChangeAction::from(PromoteMember { who });
             let is_last = |action: &ChangeAction| {
-                if new.is_voter { *action == promotion } else { starts_member(action, &new.name) }
+                if new.is_voter { *action == promotion } else { action.starts_member(&new.name) }
             };
             !self.begun.iter().any(|(action, is_done)| *is_done && is_last(action))
         });
@@ -341,7 +329,7 @@ impl<'r> RunProgress<'r> {
         for (action, is_done) in &self.begun {
             stopped.extend(action.stopped_members());
             if *is_done {
-                stopped.retain(|name| !starts_member(action, name));
+                stopped.retain(|name| !action.starts_member(name));
             }
         }
         stopped

@@ -145,7 +145,7 @@ impl RefusalCode {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(into = "RefusalRow")]
 pub struct StepRefusal {
     pub code: RefusalCode,

@@ -32,8 +32,8 @@ use etcdsh_observe::call::context::{
     CallContext, CallerInput, ClosureFn, EditorFn, NotRecorded, ProfileFn, SecretFn, refuse_secret,
 };
 use etcdsh_observe::call::data_source::DataSource;
-use etcdsh_observe::call::operation::CatalogueEntry;
-use etcdsh_observe::call::script::{PredictionUse, SimulatedPrograms};
+use etcdsh_observe::call::operation::{CatalogueEntry, READ_ONLY};
+use etcdsh_observe::call::script::{PredictionUse, ScriptRuns, SimulatedPrograms};
 use etcdsh_observe::call::spec::{Capability, HostReading, OperationEffect, OperationSpec, OperationTarget};
 use etcdsh_observe::replaced_cluster::warn_if_replaced;
 use etcdsh_observe::replay::Replay;
@@ -48,7 +48,7 @@ use self::selection::{
     CommandCompleter, complete_error, find_cluster_of_run, remember_origin, separate_twins, uses_history,
 };
 use super::closure_scope::{check_default_cluster, run_inside};
-use super::script_dry_run::enforce_dry_run;
+use super::script_dry_run::{enforce_dry_run, raise_refusals};
 use super::terminal::UserTerminal;
 use crate::catalogue::CATALOGUE;
 
@@ -296,6 +296,8 @@ pub struct OperationCall<'a> {
     pub follows_dry_run: bool,
     /// Present if the call sees the cluster as the earlier changes of a script's dry run would have left it.
     pub prediction: Option<PredictionUse<'a>>,
+    /// Present if the call is part of a script or a block, which lists its runs if it ends early.
+    pub script_runs: Option<&'a ScriptRuns>,
     /// Present if the closures have no real effects, so that they can be called on a recording.
     pub simulated_runs: Option<&'a dyn SimulatedPrograms>,
     /// Stops the closure that is running, if the caller can do that.
@@ -322,6 +324,7 @@ impl<'a> OperationCall<'a> {
             predicts_result: false,
             follows_dry_run: false,
             prediction: None,
+            script_runs: None,
             simulated_runs: None,
             stop_closure: None,
         }
@@ -490,12 +493,17 @@ impl OperationRunner {
                 predicts_result: call.predicts_result,
                 follows_dry_run: call.follows_dry_run,
                 prediction: call.prediction,
+                script_runs: call.script_runs.filter(|_| !entry.is_switched_on(&args, READ_ONLY)),
                 simulated_runs: call.simulated_runs,
                 stop_closure: call.stop_closure,
                 has_larger_backup: |ctx, list| Box::pin(etcdsh_backup::status::has_larger_backup(ctx, list)),
                 ..CallContext::without_cluster(dirs, events, &cancel)
             };
-            run_guarded(entry, &ctx, args).await
+            let output = run_guarded(entry, &ctx, args).await?;
+            if ctx.is_predicted_step() {
+                raise_refusals(&ctx, entry, &output)?;
+            }
+            Ok(output)
         });
 
         // A change may complete in spite of Ctrl-C. The caller must still stop, so that is an error too.

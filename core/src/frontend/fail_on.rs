@@ -7,7 +7,9 @@ use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::screen::{ResultScreen, ScreenPart};
 use etcdsh_base::value::{Record, Value};
 use etcdsh_observe::call::operation::CatalogueEntry;
+use etcdsh_observe::call::spec::OperationEffect;
 
+use crate::output::multi_cluster::overview::describe_problems;
 use crate::output::multi_cluster::{choose_shape, has_failure};
 
 pub const FAIL_ON: &str = "fail_on";
@@ -23,7 +25,8 @@ etcdsh_base::choice! {
 
 etcdsh_base::args! {
     pub struct FailOnArgs() {
-        /// Fail if the result has this severity or a higher one. By default, a bad result is returned like a good one.
+        /// Fail if the result has this severity or a higher one. By default, a bad result is returned like a good one,
+        /// except that of a change on multiple clusters.
         fail_on: Option<FailThreshold>,
     }
 }
@@ -41,14 +44,23 @@ pub struct VerdictDemand {
 }
 
 impl VerdictDemand {
-    /// Takes `fail_on` out of the arguments of a call.
+    /// Takes `fail_on` out of the arguments of a call. A preview is a dry run that the real run of a script makes too.
     ///
     /// # Errors
     /// Its value is invalid.
-    pub fn take_from(args: &mut Record, entry: &'static CatalogueEntry, is_multi_cluster: bool) -> Result<Self> {
+    pub fn take_from(
+        args: &mut Record,
+        entry: &'static CatalogueEntry,
+        is_multi_cluster: bool,
+        is_preview: bool,
+    ) -> Result<Self> {
         let given = if entry.has_verdict() { args.remove(FAIL_ON) } else { None };
         let threshold = match given {
-            None | Some(Value::Null) => FailThreshold::Never,
+            // On one cluster, the same failure would be an error.
+            None if is_multi_cluster && entry.spec.effect != OperationEffect::Reads && !is_preview => {
+                FailThreshold::Error
+            }
+            None => FailThreshold::Never,
             Some(value) => from_value(value).map_err(|bad| bad.for_argument(FAIL_ON))?,
         };
 
@@ -72,10 +84,13 @@ impl VerdictDemand {
             return Ok(());
         }
 
-        let screen = screen.cloned().unwrap_or_else(|| {
-            let next = "repeat the call without the option to fail, to see its whole result".to_owned();
-            ResultScreen::new(format!("{} has found a problem", self.entry.spec.name)).with_next(Some(next))
-        });
+        let screen = match screen {
+            _ if self.is_multi_cluster => ResultScreen::new(describe_problems(self.entry, report, lowest))
+                .with_next(Some("to get the rows of all clusters as the result, pass `--fail-on never`".to_owned())),
+            Some(screen) => screen.clone(),
+            None => ResultScreen::new(format!("{} has found a problem", self.entry.spec.name))
+                .with_next(Some("repeat the call without the option to fail, to see its whole result".to_owned())),
+        };
         Err(BadVerdict { screen, report: report.clone() }.into())
     }
 }

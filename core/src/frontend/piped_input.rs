@@ -68,6 +68,9 @@ enum InputRefused {
     #[info(argument = *argument)]
     #[help("omit the argument to use the input, or put `null |` before the command to discard the input")]
     Conflict { operation: &'static str, what: &'static str, argument: &'static str },
+    #[error("`{operation}` takes a piped string as the password only with `--stdin`")]
+    #[help("add `--stdin`, or put `null |` before the command to discard the string")]
+    Password { operation: &'static str },
     #[error("the pipeline has no bytes, as after a program that has failed")]
     #[help("to write an empty value, pass an empty string or `--stdin`")]
     Empty,
@@ -89,7 +92,7 @@ enum InputRefused {
 }
 
 fn is_given(args: &Record, name: &str) -> bool {
-    args.get(name).is_some_and(|value| !matches!(value, Value::Null | Value::Bool(false)))
+    args.get(name).is_some_and(|value| *value != Value::Bool(false))
 }
 
 impl PipedCall {
@@ -133,7 +136,11 @@ impl PipedCall {
                 }
                 self.use_bytes(Box::new(bytes), dirs)
             }
-            PipedData::Item(_) if self.has_null_target() => Ok(()),
+            PipedData::Item(Value::Text(_) | Value::Blob(_))
+                if self.needs_secret() && !is_given(&self.args, "stdin") =>
+            {
+                Err(InputRefused::Password { operation: self.entry.spec.name }.into())
+            }
             // A text or a binary value may be the content of a file or of standard input.
             PipedData::Item(Value::Text(text)) if self.reads_bytes() || self.open_input() == Some(PipedInput::Rows) => {
                 self.use_bytes(Box::new(Cursor::new(text)), dirs)
@@ -158,15 +165,6 @@ impl PipedCall {
 
     fn given_target(&self) -> Option<&'static str> {
         self.list_targets().iter().map(|param| param.name).find(|name| is_given(&self.args, name))
-    }
-
-    /// Returns whether the call passes null for a target that it needs, as after a failed lookup. The item of a loop is
-    /// not meant then.
-    fn has_null_target(&self) -> bool {
-        // Without an optional member, the operation would choose one itself.
-        let is_needed = |param: &Param| param.required || self.entry.spec.input != Some(PipedInput::Members);
-        let is_null = |param: &&Param| is_needed(param) && self.args.get(param.name) == Some(&Value::Null);
-        !is_given(&self.args, "stdin") && self.list_targets().iter().any(is_null)
     }
 
     /// Returns the kind of input that the call takes, unless its arguments name a target.
@@ -356,10 +354,8 @@ impl PipedCall {
         let is_counted = |name: &str| name != "prefix" && target.is_none_or(|target| name == target);
 
         let given = self.args.iter().chain(self.settings.iter());
-        let mut named: Vec<_> = given
-            .filter(|(name, value)| is_counted(name) && **value != Value::Null)
-            .map(|(_, value)| identify_items(value))
-            .collect();
+        let mut named: Vec<_> =
+            given.filter(|(name, _)| is_counted(name)).map(|(_, value)| identify_items(value)).collect();
 
         let positional = self.entry.positional_params().filter_map(|param| self.args.get(param.name));
         if let Some(together) = positional.map(identify_items).reduce(|all, items| &all | &items) {

@@ -3,19 +3,24 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use etcdsh_base::args::DRY_RUN;
+use etcdsh_base::args::{DRY_RUN, from_value};
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::codes;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
+use etcdsh_base::event::OperationEvent;
 use etcdsh_base::report::OperationOutput;
-use etcdsh_base::value::Record;
-use etcdsh_observe::call::operation::CatalogueEntry;
+use etcdsh_base::value::{Record, Value};
+use etcdsh_change::plan::guard::PlanRefused;
+use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::call::operation::{CatalogueEntry, READ_ONLY};
 use etcdsh_observe::call::script::{PredictionUse, ScriptPrediction};
 use etcdsh_observe::call::spec::Capability;
+use etcdsh_observe::refusal::StepRefusal;
 
 use super::blocking::OperationCall;
 use super::output_paths::list_output_paths;
 use super::predicted_files::{FileView, PredictedFiles, WrittenOutputs};
+use crate::output::log_lines::describe_plan;
 
 /// Makes each change a dry run, in every front end. Scripts read it to skip their other commands.
 pub const DRY_RUN_VARIABLE: &str = "ETCDSH_DRY_RUN";
@@ -37,7 +42,8 @@ pub fn is_dry_run_forced(dirs: &CallerDirs) -> bool {
 /// The operation has no dry run, and would leave something behind.
 pub(super) fn enforce_dry_run(call: &mut OperationCall<'_>) -> Result<()> {
     let entry = call.entry;
-    if entry.spec.capability == Capability::Read || !is_dry_run_forced(call.dirs) {
+    let only_reads = entry.spec.capability == Capability::Read || entry.is_switched_on(&call.args, READ_ONLY);
+    if only_reads || !is_dry_run_forced(call.dirs) {
         return Ok(());
     }
     if entry.has_dry_run() {
@@ -58,6 +64,30 @@ pub(super) fn enforce_dry_run(call: &mut OperationCall<'_>) -> Result<()> {
 #[help("skip this command while the variable {DRY_RUN_VARIABLE} is set")]
 struct NoDryRun(&'static str);
 
+/// Turns the refusals in the report of a predicted step into the error of its real run, and shows the refused plan.
+pub(super) fn raise_refusals(ctx: &CallContext<'_>, entry: &CatalogueEntry, output: &OperationOutput) -> Result<()> {
+    let OperationOutput::Value(value @ Value::Record(report)) = output else { return Ok(()) };
+    let refusals: Vec<StepRefusal> = from_value(report.get("refusals").cloned().unwrap_or_default())?;
+    if refusals.is_empty() {
+        return Ok(());
+    }
+
+    for message in describe_plan(value) {
+        (ctx.events)(&OperationEvent::Notice { message });
+    }
+
+    // A resumed change keeps its own name.
+    let planned = report.get("operation").and_then(Value::as_text).and_then(crate::catalogue::find_entry);
+    Err(PlanRefused { operation: planned.unwrap_or(entry).spec.name, refusals }.into())
+}
+
+/// A script has read a result that its dry run does not have. An invented one could send it down the wrong path.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the dry run has skipped this call, so its result has no {0}")]
+#[info(code = "missing_dry_run")]
+#[help("if the program only reads, pass `--read-only`; otherwise use its result only in a real run")]
+pub struct ResultSkipped(pub String);
+
 /// What the changes of a script would have done.
 #[derive(Default)]
 pub struct ScriptDryRun {
@@ -73,6 +103,11 @@ impl ScriptDryRun {
         FileView { dirs, own: &self.files, outer: None, outputs: &self.outputs, is_dry_run: true, log: Box::new(log) }
     }
 
+    /// Returns true once a change was only predicted.
+    pub fn has_step(&self) -> bool {
+        self.has_step.load(Ordering::Relaxed)
+    }
+
     /// Runs a call on the predicted state. `is_step` is true for a change that the real run would make, and false for a
     /// read or a preview.
     ///
@@ -84,7 +119,7 @@ impl ScriptDryRun {
         is_step: bool,
         run: impl FnOnce(OperationCall<'a>) -> Result<OperationOutput>,
     ) -> Result<OperationOutput> {
-        let is_step = is_step && call.entry.has_dry_run();
+        let is_step = is_step && call.entry.is_held_back(&call.args);
         if is_step {
             call.args.insert(DRY_RUN, true);
         }

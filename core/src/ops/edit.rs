@@ -9,6 +9,7 @@ use etcdsh_change::actions::write_keys::check_mod_revision;
 use etcdsh_change::plan::guard::PlanRefused;
 use etcdsh_change::plan::keys::refuse_kubernetes_key;
 use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport};
+use etcdsh_change::{PredictedKeys, report_unchecked};
 use etcdsh_client::profile::create_private_file;
 use serde::de::IgnoredAny;
 
@@ -58,6 +59,12 @@ impl Operation for EditOperation {
         let keys = KeySelection::Key(KeyBytes(check_key(args.key.clone())?));
         if ctx.resume_state().is_some() {
             return Err(EditRefused::NotResumable { keys }.into());
+        }
+
+        match PredictedKeys::find(ctx).would_exist(&args.key.0) {
+            Some(true) => return report_unchecked(ctx, Self::SPEC.name, "the value of the key is not predicted").await,
+            Some(false) => return Err(EditRefused::NotFound { keys }.into()),
+            None => {}
         }
 
         let (observed, old) = ctx.run_cancellable(observe_keys(&ctx.for_keys(), &keys)).await?;

@@ -1,6 +1,7 @@
 //! The operation `lock`.
 
 use etcdsh_base::units::ClosureId;
+use etcdsh_base::watchdog::run_under_lock;
 use etcdsh_change::engine::named_lock::NamedLock;
 use etcdsh_observe::call::context::ClosureStop;
 use etcdsh_observe::replaced_cluster::check_not_replaced;
@@ -18,7 +19,7 @@ args! {
         ttl: ElapsedTime = "60s",
         /// Time limit for getting the lock; by default there is none.
         wait: Option<ElapsedTime>,
-        /// Take no lock. The command does not run either, except in the dry run of a Rhai script.
+        /// Take no lock. The command does not run either, except in the dry run of a script.
         dry_run: bool,
     }
 }
@@ -64,7 +65,8 @@ impl Operation for LockOperation {
         summary: "Run a closure while holding a lock.",
         details: "The lock excludes `etcdctl lock` and other clients of etcd's lock API with the same name. If the \
                   lock's key is deleted, or its lease cannot be renewed for three quarters of the TTL, the closure is \
-                  stopped as by Ctrl-C, and the call fails with lock_lost.\n\n\
+                  stopped as by Ctrl-C, and the call fails with lock_lost. If etcdsh is killed, the closure's \
+                  programs are ended too.\n\n\
                   On the command line, your command gets ETCD_LOCK_KEY and ETCD_LOCK_REV and keeps its own output, and \
                   etcdsh exits with its exit code. Put -- before a command with options. It inherits the selected cluster \
                   and the login.",
@@ -134,7 +136,7 @@ fn run_while_held(
     work: impl FnOnce() -> Result<LockReport>,
 ) -> Result<LockReport> {
     let watching = ctx.stop_closure.clone().map(|stop| lock.stop_on_loss(stop, ttl));
-    let done = work();
+    let done = run_under_lock(work);
     if let Some(task) = watching {
         task.abort();
     }

@@ -22,8 +22,9 @@ use etcdsh_change::actions::{AddMember, MoveLeader, PromoteMember, RecordPeerUrl
 use etcdsh_change::plan::member_hosts::find_unstarted;
 use etcdsh_change::{ChangeOptions, HostRequirements};
 use etcdsh_client::profile::Profile;
+use etcdsh_client::rpc::AlarmKind;
 use etcdsh_host::platform::HostChange;
-use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::view::{MemberRole, same_urls};
 
 use super::prelude::*;
@@ -228,6 +229,8 @@ impl ClusterChange for MemberAdd {
             ),
         ],
         value_names: &[("ssh", "USER@HOST"), ("ca_key", "FILE")],
+        // Without it, the profile must have the host.
+        omitted_by_null: &["ssh"],
         ..changes(Capability::Membership)
     };
     type Args = MemberAddArgs;
@@ -372,7 +375,8 @@ impl ClusterChange for MemberRemove {
         name: "member remove",
         summary: "Remove a member from the cluster.",
         details: "If the member is the leader, leadership is transferred first. Alarms of removed members are \
-                  disarmed. The removal is refused if the remaining voters would have no quorum.\n\n\
+                  disarmed. The removal is refused if the remaining voters would have no quorum. Removing a healthy \
+                  voter needs `--allow member_healthy` if fewer than three voters would remain.\n\n\
                   Without `--retire`, the member's host and the profile stay as they are. If a member was removed \
                   earlier, `--retire` still works as long as the profile has its host.\n\n\
                   A member ID is never reused. To bring the host back, add it as a new member with an empty data \
@@ -444,8 +448,28 @@ impl MemberRemove {
 
         plan = plan.with_step(RemoveMember { id }, ChangePlan::REQUESTED);
         plan.steps.extend(plan_disarming(view, Some(id)));
+        plan.refusals.extend(refuse_shrinking(view, id));
         Ok(plan)
     }
+}
+
+/// Refuses to remove a healthy voter if the cluster would then tolerate no failure, as a misspelled list of members in
+/// a script would do. The last voter has a refusal of its own, and so has a removal beside another voter that is down.
+fn refuse_shrinking(view: &ClusterView, id: MemberId) -> Option<StepRefusal> {
+    view.voters().find(|voter| voter.member.id == id)?;
+    let remaining = view.voters().count() - 1;
+    let is_faulty = view.has_different_data(id) || view.has_alarm(id, AlarmKind::Corrupt);
+    if is_faulty || view.healthy_voters() <= remaining || !(1..3).contains(&remaining) {
+        return None;
+    }
+
+    let message = format!(
+        "{} is healthy, and without it the cluster would have {}, and tolerate no failure",
+        view.member_label(id),
+        format_count(remaining, "voter")
+    );
+    let remedy = "to replace the member, add and promote its successor first, or stop the member first";
+    Some(refusal(RefusalCode::MemberHealthy, message, remedy))
 }
 
 args! {

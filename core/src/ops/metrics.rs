@@ -52,6 +52,7 @@ impl Operation for MetricsOperation {
             example!("Count the leader changes", pattern = "etcd_server_leader_changes_seen_total"),
             example!("Show the disk syncs of one member", pattern = "wal_fsync", members = &["infra2"]),
         ],
+        omitted_by_null: &["pattern"],
         ..READS
     };
     type Args = Args;

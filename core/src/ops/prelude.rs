@@ -67,6 +67,8 @@ pub(crate) const READS: OperationSpec = OperationSpec {
     row_noun: "results",
     raw_column: None,
     input: None,
+    omitted_by_null: &[],
+    real_run_columns: &[],
 };
 
 /// The remaining spec fields of an operation that changes a running cluster.

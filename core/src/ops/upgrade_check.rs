@@ -35,6 +35,7 @@ impl Operation for UpgradeCheck {
             example!("Check an upgrade to the next minor version"),
             example!("Check an upgrade to a specific release", version = "3.6.16"),
         ],
+        omitted_by_null: &["version"],
         ..READS
     };
     type Args = Args;

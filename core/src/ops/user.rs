@@ -84,6 +84,8 @@ args! {
     ) {
         /// File that contains the password. By default, the password is read from the terminal or standard input.
         new_password_file: Option<SecretFile>,
+        /// Take the password from the pipeline. Nushell needs this for a string, which could be the item of a loop.
+        stdin: bool,
         /// Add the user without a password, for authentication with a client certificate.
         no_password: bool,
         /// Do nothing if the user exists. Its password then stays as it is.
@@ -123,9 +125,10 @@ impl ClusterChange for UserAdd {
 
     fn plan(
         view: &ClusterView,
-        UserAddArgs { name, new_password_file, no_password, if_missing }: UserAddArgs,
+        UserAddArgs { name, new_password_file, stdin, no_password, if_missing }: UserAddArgs,
     ) -> Result<ChangePlan> {
         check_new_name("name", &name)?;
+        check_stdin(stdin, no_password || new_password_file.is_some())?;
         if no_password && new_password_file.is_some() {
             let problem = "cannot be combined with a password file";
             let help = "pass only one of `--no-password` and `--new-password-file`";
@@ -151,6 +154,14 @@ impl ClusterChange for UserAdd {
     }
 }
 
+fn check_stdin(stdin: bool, has_other_source: bool) -> Result<(), BadArgument> {
+    if stdin && has_other_source {
+        let help = "pass only one of `--stdin`, `--new-password-file` and `--no-password`";
+        return Err(BadArgument::invalid("stdin", "is a second source of the password", help));
+    }
+    Ok(())
+}
+
 args! {
     pub struct UserPasswordArgs(
         /// Name of the user.
@@ -158,6 +169,8 @@ args! {
     ) {
         /// File that contains the new password. By default, the password is read from the terminal or standard input.
         new_password_file: Option<SecretFile>,
+        /// Take the password from the pipeline. Nushell needs this for a string, which could be the item of a loop.
+        stdin: bool,
     }
 }
 
@@ -191,6 +204,7 @@ impl ClusterChange for UserPassword {
         view: &mut ClusterView,
         args: UserPasswordArgs,
     ) -> Result<UserPasswordArgs> {
+        check_stdin(args.stdin, args.new_password_file.is_some())?;
         add_access_inputs(ctx, view).await?;
 
         let access = view.require_access_view()?;
@@ -418,7 +432,13 @@ pub(crate) mod tests {
                 &view,
                 UserAdd::plan(
                     &view,
-                    UserAddArgs { name: name.to_owned(), new_password_file, no_password, if_missing: false },
+                    UserAddArgs {
+                        name: name.to_owned(),
+                        new_password_file,
+                        stdin: false,
+                        no_password,
+                        if_missing: false,
+                    },
                 ),
             )
         };
@@ -442,7 +462,10 @@ pub(crate) mod tests {
         let change_password = |name: &str| {
             approve(
                 &view,
-                UserPassword::plan(&view, UserPasswordArgs { name: name.to_owned(), new_password_file: None }),
+                UserPassword::plan(
+                    &view,
+                    UserPasswordArgs { name: name.to_owned(), stdin: false, new_password_file: None },
+                ),
             )
         };
         assert!(change_password("root").unwrap().contains("profile"));

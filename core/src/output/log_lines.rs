@@ -81,7 +81,7 @@ fn list_refusals(result: &Value) -> Vec<String> {
 }
 
 /// As on the screen, a reason is given once, and not at all beside a refusal.
-fn describe_plan(result: &Value) -> Vec<String> {
+pub(crate) fn describe_plan(result: &Value) -> Vec<String> {
     let plan = read_rows(result, "plan");
     if plan.is_empty() || read_field(result, "executed") != Some(&Value::Bool(false)) {
         return Vec::new();

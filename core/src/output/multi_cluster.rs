@@ -212,6 +212,15 @@ pub fn has_failure(table: &Value) -> bool {
     list_rows(table).any(|row| find_cell(row, ERROR_CODE).is_some())
 }
 
+/// Returns a message and a code for a row of multiple clusters, unless its cluster is fine.
+pub fn describe_cluster_row(row: &Value) -> Option<(String, String)> {
+    let find_first = |names: &[&str]| names.iter().find_map(|name| find_text(row.as_record()?, name));
+    let state = find_first(&[STATE]).filter(|state| state != ClusterState::Fine.word())?;
+
+    let cause = find_first(&[ERROR, "message", "reason", "summary", "verdict", STATE])?;
+    Some((format!("{}: {cause}", find_first(&[CLUSTER])?), find_first(&[ERROR_CODE, "code"]).unwrap_or(state)))
+}
+
 /// Counts the clusters by their state: "41 clusters: 38 fine, 2 warnings, 1 unreachable".
 pub fn summarize_clusters(results: &[ClusterResult]) -> String {
     let mut counts = Vec::new();

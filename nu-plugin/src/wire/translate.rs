@@ -1,5 +1,5 @@
 //! Translates messages between any Nushell and the version of our crates. The parts that differ between releases are
-//! those that the plugin never reads: metadata, ranges, cell paths, the content of closures, and most of a syntax tree.
+//! those that the plugin never reads: most of a syntax tree, and the values that are [sealed](super::sealed).
 //!
 //! A part of a message is named by a path of field names and indexes. In this shortened message, `Call.0` is the ID 7,
 //! and `Call.1.Run.call.positional.0` is the value with the string `/a`:
@@ -8,18 +8,20 @@
 //! {Call: [7, {Run: {name: "etcd get", call: {positional: [{String: {val: "/a"}}], named: []}, input: "Empty"}}]}
 //! ```
 
-use nu_plugin_protocol::{DynamicCompletionCall, GetCompletionInfo, PluginCall, PluginInput};
+use nu_plugin_protocol::{
+    DynamicCompletionCall, GetCompletionInfo, PluginCall, PluginInput, PluginOutput, ProtocolInfo,
+};
 use nu_protocol::ast::{Argument, Call, CellPath, Expr, Expression, ListItem};
-use nu_protocol::engine::Closure;
-use nu_protocol::{BlockId, IntoSpanned, Range, Span, Type, Value, VarId};
+use nu_protocol::{IntoSpanned, Range, Span, Type, Value};
 use rmpv::Value as Tree;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::msgpack::encode_message;
+use super::sealed::{seal_closure, seal_metadata, seal_value};
 
 /// The cause of a failed translation.
-type Result<T> = std::result::Result<T, String>;
+pub(super) type Result<T> = std::result::Result<T, String>;
 
 /// Where a message has values, and where it has pipeline data. `*` stands for every item or field.
 const VALUES: [&str; 3] = ["Call.1.Run.call.positional.*", "Call.1.Run.call.named.*.1", "Data.1.List"];
@@ -55,23 +57,20 @@ pub(super) fn decode_input(message: &mut Tree) -> Result<PluginInput> {
     }
 }
 
-/// Encodes a message with closures, each in the form in which Nushell has sent it.
+/// Encodes the plugin's first message, with the version of this Nushell. Without the added feature, which our crates do
+/// not know, Nushell would remove the time zone of each date that it sends.
 ///
 /// # Errors
 /// The message cannot be encoded.
-pub(super) fn unseal_closures(message: &impl Serialize) -> Result<Vec<u8>> {
-    fn unseal(tree: &mut Tree) -> Result<()> {
-        // `simplify_value` has stored the original bytes of a closure as its only capture.
-        match find(tree, "captures.0.1.Binary.val").and_then(Tree::as_slice) {
-            Some(sealed) => *tree = parse_tree(sealed)?,
-            None => change_at(tree, "*", &mut unseal)?,
+pub(super) fn encode_hello(info: &ProtocolInfo, version: &str) -> Result<Vec<u8>> {
+    let mut hello = to_tree(&PluginOutput::Hello(ProtocolInfo { version: version.to_owned(), ..info.clone() }))?;
+    change_at(&mut hello, "Hello.features", &mut |features| {
+        if let Tree::Array(features) = features {
+            features.push(Tree::Map(vec![("name".into(), "DateTimeZones".into())]));
         }
         Ok(())
-    }
-
-    let mut tree = to_tree(message)?;
-    unseal(&mut tree)?;
-    write_tree(&tree)
+    })?;
+    write_tree(&hello)
 }
 
 /// Drops the configuration, which is large, and any variable of an unknown type. No program would get them.
@@ -87,40 +86,33 @@ fn simplify_environment(environment: &mut Tree) -> Result<()> {
 
 fn simplify_pipeline(header: &mut Tree) -> Result<()> {
     for path in ["Value.1", "ListStream.metadata", "ByteStream.metadata"] {
-        change_at(header, path, &mut |metadata| {
-            *metadata = Tree::Nil;
-            Ok(())
-        })?;
+        change_at(header, path, &mut seal_metadata)?;
     }
 
     change_at(header, "Value.0", &mut simplify_value)
 }
 
-/// Replaces a range or cell path by any other, because no command takes one, and a closure by one that captures its
-/// bytes.
+/// Seals the parts of a value that our crates may not be able to read.
 fn simplify_value(value: &mut Tree) -> Result<()> {
     let Tree::Map(variant) = value else { return Ok(()) };
     let [(kind, content)] = variant.as_mut_slice() else { return Ok(()) };
 
-    match kind.as_str() {
-        Some("List") => change_at(content, "vals.*", &mut simplify_value),
-        Some("Record") => change_at(content, "val.*", &mut simplify_value),
-        Some("Binary") => change_at(content, "val", &mut compact_bytes),
-        Some("CellPath") => replace_content(content, |_| to_tree(&CellPath { members: Vec::new() })),
-        Some("Range") => replace_content(content, |_| to_tree(&"0..0".parse::<Range>().map_err(to_cause)?)),
-        Some("Closure") => replace_content(content, |closure| {
-            let captures = vec![(VarId::new(0), Value::binary(write_tree(closure)?, Span::unknown()))];
-            to_tree(&Closure { block_id: BlockId::new(0), captures })
-        }),
-        _ => Ok(()),
-    }
-}
-
-fn replace_content(content: &mut Tree, replace: impl Fn(&Tree) -> Result<Tree>) -> Result<()> {
-    change_at(content, "val", &mut |value| {
-        *value = replace(value)?;
-        Ok(())
-    })
+    let stand_in = match kind.as_str() {
+        Some("List") => return change_at(content, "vals.*", &mut simplify_value),
+        Some("Record") => return change_at(content, "val.*", &mut simplify_value),
+        Some("Binary") => return change_at(content, "val", &mut compact_bytes),
+        Some("Closure") => return change_at(content, "val", &mut seal_closure),
+        // No command takes these two, so any other one will do for its error.
+        Some("CellPath") => to_tree(&CellPath { members: Vec::new() })?,
+        Some("Range") => to_tree(&"0..0".parse::<Range>().map_err(to_cause)?)?,
+        Some("Date")
+            if let Some((instant, _zone)) = find(content, "val").and_then(|date| date.as_str()?.split_once('[')) =>
+        {
+            instant.into()
+        }
+        _ => return Ok(()),
+    };
+    seal_value(value, &stand_in)
 }
 
 /// Nushell sends bytes as an array of numbers, which each further pass would have to read.
@@ -201,7 +193,7 @@ pub(super) fn find<'t>(tree: &'t Tree, path: &str) -> Option<&'t Tree> {
 }
 
 /// Calls a function for each part at a path.
-fn change_at(tree: &mut Tree, path: &str, change: &mut dyn FnMut(&mut Tree) -> Result<()>) -> Result<()> {
+pub(super) fn change_at(tree: &mut Tree, path: &str, change: &mut dyn FnMut(&mut Tree) -> Result<()>) -> Result<()> {
     if path.is_empty() {
         return change(tree);
     }
@@ -231,22 +223,22 @@ fn to_cause(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-fn parse_tree(mut bytes: &[u8]) -> Result<Tree> {
+pub(super) fn parse_tree(mut bytes: &[u8]) -> Result<Tree> {
     rmpv::decode::read_value(&mut bytes).map_err(to_cause)
 }
 
-fn write_tree(tree: &Tree) -> Result<Vec<u8>> {
+pub(super) fn write_tree(tree: &Tree) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     rmpv::encode::write_value(&mut bytes, tree).map_err(to_cause)?;
     Ok(bytes)
 }
 
-fn to_tree(item: &impl Serialize) -> Result<Tree> {
+pub(super) fn to_tree(item: &impl Serialize) -> Result<Tree> {
     let mut bytes = Vec::new();
     encode_message(item, &mut bytes).map_err(to_cause)?;
     parse_tree(&bytes)
 }
 
-fn from_tree<T: DeserializeOwned>(tree: &Tree) -> Result<T> {
+pub(super) fn from_tree<T: DeserializeOwned>(tree: &Tree) -> Result<T> {
     rmp_serde::from_slice(&write_tree(tree)?).map_err(to_cause)
 }

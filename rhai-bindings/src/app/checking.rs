@@ -17,9 +17,10 @@ use crate::commands::cli::AllowFlag;
 use crate::render::cli_syntax::translate_text;
 use crate::render::language::CommandLanguage;
 use crate::render::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
+use crate::script::capabilities::GrantedCapabilities;
 use crate::script::check::{self, ScriptFinding};
 use crate::script::engine::Interpreter;
-use crate::script::session::{GrantedCapabilities, ScriptSession};
+use crate::script::session::ScriptSession;
 
 etcdsh_core::record! {
     /// A finding of `check`.
@@ -43,7 +44,7 @@ etcdsh_core::record! {
 
 impl FindingRow {
     fn new(finding: ScriptFinding, severity: Severity) -> Self {
-        let ScriptFinding { source, code, problem, help, pos } = finding;
+        let ScriptFinding { source, code, problem, help, pos, .. } = finding;
         let [line, position] = [pos.line(), pos.position()].map(|number| i64::try_from(number?).ok());
         let severity = severity.to_string();
         FindingRow { severity, source, line, position, code: code.to_owned(), message: problem, hint: help }

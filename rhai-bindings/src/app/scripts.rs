@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use etcdsh_core::event::OperationEvent;
+use etcdsh_core::frontend::script_changes::list_left_behind;
 use etcdsh_core::text_file::{read_text, read_text_from};
 use rhai::{AST, Dynamic, Scope, Stmt};
 
@@ -15,11 +16,12 @@ use crate::render::language::CommandLanguage;
 use crate::render::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
 use crate::repl::cli_line::find_command;
 use crate::repl::help::find_help;
+use crate::script::capabilities::{CheckedScript, GrantedCapabilities};
 use crate::script::docs;
 use crate::script::engine::{Interpreter, ScriptFailure};
 use crate::script::options::find_script_help;
 use crate::script::screens::ScriptAudience;
-use crate::script::session::{GrantedCapabilities, ScriptSession};
+use crate::script::session::ScriptSession;
 use crate::script::stop_reason::StopReason;
 use crate::script::stream::Rows;
 use crate::script::value::from_dynamic;
@@ -73,6 +75,7 @@ impl CommandRunner {
         }
 
         let interpreter = Interpreter::new(self.open_session(setup));
+        interpreter.session.script.get_or_init(|| CheckedScript::new(&job.source, &job.text));
         let is_for_people = !self.output.has_json_events();
         interpreter.session.audience.get_or_init(|| ScriptAudience {
             sees_results: is_for_people && job.show == Some(OutputFormat::Table),
@@ -99,12 +102,25 @@ impl CommandRunner {
             Ok((_, None)) => 0,
             Err(failure) => self.report_failure(&interpreter, failure, explain_language(&job.text)),
         };
+        self.write_ending(&interpreter.session, code);
 
         // The process ends now. Dropping the engine and the runtime would take longer than many scripts.
         if !self.has_shell {
             std::mem::forget(interpreter);
         }
         code
+    }
+
+    /// Says what a script that has ended early leaves behind, or what the real run of a dry run lacks. The commands
+    /// are for the shell that has started the script.
+    fn write_ending(&self, session: &Arc<ScriptSession>, code: i32) {
+        if code != 0 {
+            list_left_behind(&session.runs, "script").iter().for_each(self.output.event_handler(CommandLanguage::Cli));
+        } else if session.dry_run.has_step()
+            && let Some(message) = session.describe_missing()
+        {
+            session.debug(&message);
+        }
     }
 
     fn write_result(&self, interpreter: &Interpreter, source: &str, value: Dynamic, format: OutputFormat) -> i32 {

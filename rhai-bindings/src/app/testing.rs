@@ -19,9 +19,10 @@ use super::{CommandRunner, EXIT_FAILURE, EXIT_USAGE};
 use crate::commands::cli::{AllowFlag, TestOptions};
 use crate::render::cli_syntax::translate_text;
 use crate::script::assertions::collect_lines;
+use crate::script::capabilities::GrantedCapabilities;
 use crate::script::engine::{Interpreter, ScriptFailure};
 use crate::script::report::FailureReport;
-use crate::script::session::{GrantedCapabilities, ScriptSession, SessionSetup};
+use crate::script::session::{ScriptSession, SessionSetup};
 use crate::script::simulation::{SimulatedCluster, Simulation, run_on_sandbox};
 use crate::script::stop_reason::StopReason;
 

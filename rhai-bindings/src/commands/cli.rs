@@ -14,8 +14,8 @@ use crate::commands::help::OUTPUT_HEADING;
 use crate::commands::manual::list_help_names;
 use crate::commands::params::{GrammarOptions, ParamGroup};
 use crate::render::result_output::OutputFormat;
+use crate::script::capabilities::GrantedCapabilities;
 use crate::script::cluster::merge_settings;
-use crate::script::session::GrantedCapabilities;
 use crate::script::webhook::WebhookUrl;
 
 /// Maintain etcd clusters: health, membership, restarts, backups and restores.

@@ -12,6 +12,7 @@ use etcdsh_core::error::{CallInterrupted, Error, Result};
 use etcdsh_core::frontend::closure_scope::list_closure_variables;
 use etcdsh_core::process_tree::{ProcessTree, TERMINATION_GRACE};
 use etcdsh_core::value::Value;
+use etcdsh_core::watchdog::LockWatchdog;
 use rustix::process::{Pid, Signal, getpgid, getpgrp, getpid, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
@@ -61,12 +62,18 @@ impl OwnCommand {
 
         let stop = session.interrupt.stop_token();
         let kill = session.interrupt.kill_token();
+        // It starts first, so that it does not count as a process of the command.
+        let mut watchdog = LockWatchdog::start();
         let processes = ProcessTree::watch(getpid());
         let driver = session.driver()?;
 
         adopt_orphans(true);
         let ended = driver.block_on(async {
             let mut child = command.spawn().map_err(|error| self.refuse(&error.to_string()))?;
+            if let Some(watchdog) = &mut watchdog {
+                watchdog.watch_processes(child.id().and_then(|id| i32::try_from(id).ok()).as_slice());
+            }
+
             if let Some(status) = stop.run_until_cancelled(child.wait()).await {
                 let status = status.map_err(Error::internal)?;
                 let code = status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1);

@@ -11,6 +11,7 @@ use rhai::{Array, Dynamic, Engine, EvalAltResult, FnPtr, FuncRegistration, Map, 
 
 use crate::render::json_value::SerializedValue;
 use crate::render::language::CommandLanguage;
+use crate::script::capabilities::CheckedScript;
 use crate::script::engine::{Interpreter, ScriptFailure};
 use crate::script::error::{EngineResult, to_engine_error};
 use crate::script::session::{PrintFn, ScriptSession, SessionSetup};
@@ -190,6 +191,7 @@ fn run_script(
 
     let session = ScriptSession::new(setup, Arc::clone(&test.interrupt));
     session.begin_simulation(Arc::clone(simulation), false);
+    session.script.get_or_init(|| CheckedScript::new(&source, &text));
     let interpreter = Interpreter::new(session);
     let ended = interpreter.run(&source, &text).err();
     // The test continues, and Ctrl-C must still stop it cleanly.

@@ -23,6 +23,7 @@ use etcdsh_core::text_file::read_text;
 use rhai::{Engine, EvalAltResult, OptimizationLevel, Position};
 
 use self::script::{ParsedScript, ScriptImport};
+use crate::script::capabilities::MissingCapability;
 use crate::script::engine::{Interpreter, strip_shebang};
 use crate::script::parsing::parse_script;
 use crate::script::report::suggest_copy;
@@ -41,6 +42,8 @@ pub struct ScriptFinding {
     pub help: Option<String>,
     /// Position in the script.
     pub pos: Position,
+    /// Present if the mistake is a missing capability.
+    pub missing: Option<MissingCapability>,
 }
 
 impl ScriptFinding {
@@ -177,6 +180,13 @@ impl ScriptLoader<'_> {
     }
 
     fn add_finding(&mut self, source: &str, code: ErrorCode, problem: String, help: Option<String>, pos: Position) {
-        self.findings.push(ScriptFinding { source: source.to_owned(), code: code.word, problem, help, pos });
+        self.findings.push(ScriptFinding {
+            source: source.to_owned(),
+            code: code.word,
+            problem,
+            help,
+            pos,
+            missing: None,
+        });
     }
 }

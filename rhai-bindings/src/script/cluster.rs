@@ -19,7 +19,7 @@ use etcdsh_core::value::Record;
 use parking_lot::Mutex;
 
 use crate::render::rhai_syntax::translate_text;
-use crate::script::operations::check_allowed;
+use crate::script::capabilities::NeededAccess;
 use crate::script::session::ScriptSession;
 
 /// Handle of a cluster or file.
@@ -73,7 +73,7 @@ impl Cluster {
     /// A setting is unknown or invalid. The error names its source.
     pub fn from_script(session: &Arc<ScriptSession>, settings: Record) -> Result<Self> {
         if let Some(name) = find_program_setting(&settings) {
-            check_allowed(session, Capability::Exec, &format!("the setting {name}"))?;
+            session.check_allowed(NeededAccess::Capability(Capability::Exec), &format!("the setting {name}"))?;
         }
 
         if !selection::names_source(&settings) {
@@ -222,7 +222,6 @@ impl fmt::Display for Cluster {
 fn replace_settings(mut settings: Record, changes: Record) -> Record {
     const LOGIN: [&str; 4] = ["user", "password", "password_file", "auth_jwt_token"];
 
-    let changes: Record = changes.into_iter().filter(|(_, value)| selection::is_set(value)).collect();
     if LOGIN.iter().any(|name| changes.get(name).is_some()) {
         let [user, ..] = LOGIN.map(|name| settings.remove(name));
         // A new password alone belongs to the same user.

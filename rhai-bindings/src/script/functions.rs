@@ -17,6 +17,7 @@ use crate::render::rhai_syntax::{HandleSettings, WITH_SETTINGS};
 use crate::script::cluster::Cluster;
 use crate::script::docs;
 use crate::script::error::{EngineResult, to_engine_error};
+use crate::script::options::suggest_optional;
 use crate::script::raw_function::build_raw_function;
 use crate::script::script_io::find_io_function;
 use crate::script::session::ScriptSession;
@@ -105,8 +106,17 @@ fn register_with_settings(engine: &mut Engine) {
         });
 }
 
+/// Reads the map of a function that returns a handle.
+fn read_settings(function: &str, settings: Map) -> Result<Record> {
+    let mut settings = ArgumentClosures::default().read_options(settings)?;
+    if let Some((_, params)) = find_parameters(function) {
+        params.remove_nulls(&mut settings, suggest_optional)?;
+    }
+    Ok(settings)
+}
+
 fn derive_handle(cluster: &Cluster, settings: Map) -> Result<Cluster> {
-    let settings = ArgumentClosures::default().read_named_arguments(settings)?;
+    let settings = read_settings(WITH_SETTINGS, settings)?;
     // This refuses the settings that could lead to another cluster.
     complete_args(&[HandleSettings::PARAMS], settings.clone(), &|path| path.into())?;
 
@@ -139,18 +149,22 @@ fn describe_open_db(params: &[&str]) -> FuncRegistration {
 }
 
 fn open_file(session: &Arc<ScriptSession>, db: Dynamic, options: Map) -> Result<Cluster> {
-    let mut closures = ArgumentClosures::default();
-    let mut db = closures.read_argument("db", db)?;
+    let params = ParamList::for_args::<OpenDbArgs>();
+    let mut db = ArgumentClosures::default().read_argument("db", db)?;
     redirect_input(&session.view_files(), &mut db);
-    let mut settings =
-        ParamList::for_args::<OpenDbArgs>().merge_args("open_db", vec![db], closures.read_named_arguments(options)?)?;
+    let mut settings = params.merge_args("open_db", vec![db], ArgumentClosures::default().read_options(options)?)?;
+    params.remove_nulls(&mut settings, suggest_optional)?;
 
     etcdsh_core::data_source::move_time_into_db(&mut settings)?;
     Cluster::from_script(session, settings)
 }
 
 fn connect_cluster(session: &Arc<ScriptSession>, which: Dynamic) -> Result<Cluster> {
-    Cluster::from_script(session, connect_settings(ArgumentClosures::default().read_argument("profile", which)?)?)
+    let settings = match which.flatten().try_cast_result::<Map>() {
+        Ok(settings) => read_settings("connect", settings)?,
+        Err(name) => connect_settings(ArgumentClosures::default().read_argument("profile", name)?)?,
+    };
+    Cluster::from_script(session, settings)
 }
 
 /// Reads the argument of `connect`.

@@ -30,13 +30,15 @@ use etcdsh_core::value::{Record, Value};
 use rhai::{Dynamic, Engine, EvalAltResult, FnPtr, FuncRegistration, Map, Module, NativeCallContext};
 
 use crate::render::rhai_syntax::translate_text;
+use crate::script::capabilities::NeededAccess;
 use crate::script::cluster::Cluster;
 use crate::script::docs;
 use crate::script::error::{EngineResult, to_engine_error};
-use crate::script::options::DRY_RUN_TAG;
+use crate::script::options::{DRY_RUN_TAG, is_unset_option, suggest_optional};
 use crate::script::raw_function::build_raw_function;
 use crate::script::screens::lend_terminal;
 use crate::script::session::ScriptSession;
+use crate::script::skipped::SkippedResult;
 use crate::script::stop_reason::StopReason;
 use crate::script::stream::Rows;
 use crate::script::tables::read_cell;
@@ -98,30 +100,31 @@ fn run_operation(
     let mut closures = ArgumentClosures::default();
     let passes_own_dry_run = values.iter().any(|options| read_cell(options, DRY_RUN).tag() == DRY_RUN_TAG);
     let mut args = read_arguments(entry.spec.name, entry.param_list, values, &mut closures)?;
-    let demand = VerdictDemand::take_from(&mut args, entry, cluster.is_multi_cluster(&Record::new()))?;
+    let is_preview = entry.is_switched_on(&args, DRY_RUN) && !passes_own_dry_run;
+    let demand = VerdictDemand::take_from(&mut args, entry, cluster.is_multi_cluster(&Record::new()), is_preview)?;
     if SelectionArgs::PARAMS.iter().any(|param| is_foreign_argument(entry, &args, param.name)) {
         return Err(refuse_selection(entry).into());
     }
 
     // In a dry run of the script, each change is a dry run, unless its call says otherwise.
     let function = entry.spec.to_identifier();
-    let is_dry_run = session.is_dry_run() && !session.ignores_dry_run();
+    let is_dry_run = session.is_dry_run();
     let says_otherwise = match args.get(DRY_RUN) {
-        None | Some(Value::Null) => false,
+        None => false,
         Some(Value::Bool(false)) => !is_dry_run_forced(&session.setup.dirs),
         Some(_) => true,
     };
-    let is_held_back = is_dry_run && entry.has_dry_run() && !says_otherwise;
+    let is_held_back = is_dry_run && entry.is_held_back(&args) && !says_otherwise;
     if is_held_back {
         args.insert(DRY_RUN, true);
     }
 
     let capability = entry.required_capability(&session.setup.dirs, &args);
     for needed in [capability].into_iter().chain(entry.extra_capability(&session.setup.dirs, &args)) {
-        check_allowed(session, needed, &function)?;
+        session.check_allowed(NeededAccess::Capability(needed), &function)?;
     }
     if names_etcd_binary(entry, &args) && !session.setup.capabilities.contains(entry.spec.capability) {
-        check_allowed(session, Capability::Exec, "an etcd binary of its choice")?;
+        session.check_allowed(NeededAccess::Capability(Capability::Exec), "an etcd binary of its choice")?;
     }
     if is_dry_run && capability != Capability::Read && !entry.has_dry_run() {
         session.debug(&format!("dry run: {function} runs anyway, because it changes only local files or sandboxes"));
@@ -144,13 +147,14 @@ fn run_operation(
     }
 
     let editor = |path: &Path| -> Result<()> {
-        check_allowed(session, Capability::Exec, "an editor")?;
+        session.check_allowed(NeededAccess::Capability(Capability::Exec), "an editor")?;
         open_editor(&session.setup.dirs, path)
     };
 
     session.has_effect.fetch_or(capability != Capability::Read, Ordering::Relaxed);
     let call = OperationCall {
         source: source.clone(),
+        script_runs: session.script.get().map(|_| &session.runs),
         current_profile: &|| session.find_current_profile(&cluster.resolve_source().ok()?),
         simulated_runs: simulation.map(|simulation| &**simulation as &dyn SimulatedPrograms),
         stop_closure,
@@ -165,6 +169,9 @@ fn run_operation(
         if is_dry_run { session.dry_run.run_call(call, is_held_back || passes_own_dry_run, run)? } else { run(call)? };
 
     Ok(match answer {
+        OperationOutput::Value(report) if let unknown @ [_, ..] = entry.list_unknown_columns(&report) => {
+            Dynamic::from(SkippedResult { report, unknown })
+        }
         OperationOutput::Value(value) => {
             if let Some(simulation) = simulation
                 && let Some(source) = source
@@ -230,7 +237,7 @@ fn run_with_screen(
 
 /// Returns whether a call has an argument that is not one of its operation.
 fn is_foreign_argument(entry: &CatalogueEntry, args: &Record, name: &str) -> bool {
-    !entry.has_param(name) && args.get(name).is_some_and(|value| *value != Value::Null)
+    !entry.has_param(name) && args.get(name).is_some()
 }
 
 /// Returns the error for a call that has `profiles` or `label` among its arguments.
@@ -263,13 +270,21 @@ pub(crate) fn read_arguments(
         Some(at) => values.remove(at).try_cast::<Map>().unwrap_or_default(),
         None => Map::new(),
     };
-    let named = closures.read_named_arguments(map)?;
+    let named = closures.read_options(map)?;
+
+    // A value that `options` has left unset gives a parameter no value, wherever it stands.
+    let unset = declared.iter().zip(&values).filter(|(_, value)| is_unset_option(value));
+    let unset: Vec<_> = unset.map(|(param, _)| param.name).collect();
 
     let positional = values.into_iter().enumerate().map(|(at, value)| {
         closures.read_argument(declared.get(at).map_or("after the last parameter", |param| param.name), value)
     });
     let positional = positional.collect::<Result<Vec<Value>>>()?;
     let mut args = params.merge_args(function, positional, named)?;
+    for name in unset {
+        args.remove(name);
+    }
+    params.remove_nulls(&mut args, suggest_optional)?;
 
     // A parameter that is not a duration gets a duration as the integer that the script sees.
     for param in params.all_params().filter(|param| !matches!(param.kind, Kind::Elapsed | Kind::Time)) {
@@ -314,32 +329,6 @@ fn closure_callback<'a>(
         // A returned closure would outlive this call, so only data is accepted.
         ArgumentClosures::default().read_argument(CLOSURE_RESULT, value)
     })
-}
-
-/// Checks that the script has a capability, and that it does not ignore `--dry-run`.
-pub fn check_allowed(session: &ScriptSession, capability: Capability, function: &str) -> Result<()> {
-    if !session.setup.capabilities.contains(capability) {
-        return Err(CapabilityMissing { capability, function: function.to_owned() }.into());
-    }
-    if !matches!(capability, Capability::Read | Capability::Env) && session.ignores_dry_run() {
-        return Err(DryRunIgnored.into());
-    }
-    Ok(())
-}
-
-#[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("this script was called with --dry-run, but does not read its options")]
-#[info(code = "dry_run_ignored")]
-#[help("remove --dry-run, or read it in the script: options(#{{ dry_run: false }})")]
-struct DryRunIgnored;
-
-#[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("this script is not allowed to use {function}, which needs the capability {capability}")]
-#[info(code = "not_allowed")]
-#[help("run the script with --allow {capability}")]
-struct CapabilityMissing {
-    capability: Capability,
-    function: String,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use etcdsh_core::args::{BadArgument, is_dry_run_flag};
+use etcdsh_core::args::{BadArgument, DRY_RUN, is_dry_run_flag};
 use etcdsh_core::data_source::list_source_params;
 use etcdsh_core::error::{ErrorInfo, Result, find_similar_name};
 use etcdsh_core::frontend::script_dry_run::is_dry_run_forced;
@@ -24,6 +24,22 @@ pub fn list_run_options() -> impl Iterator<Item = String> {
 
 /// Marks the value of the script's own option `dry_run`. A call that gets it acts in the real run, unlike one with `dry_run: true`.
 pub(super) const DRY_RUN_TAG: i32 = 0x6574_0000;
+
+/// Marks the `()` of an option that the caller of the script has not set. Any other `()` may come from a failed lookup.
+const UNSET_TAG: i32 = 0x6574_0010;
+
+/// Returns whether a value is an option of the script that was not set. As an argument, it means "omitted".
+pub(super) fn is_unset_option(value: &Dynamic) -> bool {
+    value.is_unit() && value.flatten_clone().tag() == UNSET_TAG
+}
+
+/// Says how to pass on an optional value, after `()` was refused for it.
+pub(super) fn suggest_optional(name: &str) -> String {
+    format!(
+        "To pass on an optional flag, read it with let params = options(#{{ {name}: () }}), and pass params.{name} \
+         unchanged"
+    )
+}
 
 /// Registers the function.
 pub fn register_options(engine: &mut Engine, session: &Arc<ScriptSession>) {
@@ -47,7 +63,8 @@ fn build_registration(params: &[&str]) -> FuncRegistration {
              /// options in `defaults`. All other arguments are refused.\n///\n\
              /// Users pass an option after the script as `--name VALUE` or `--name=VALUE`, or before it as `--set NAME=VALUE`.\n\
              /// On the command line, a `_` in the name may be written `-`. The default sets the type: `true` or `false` for a\n\
-             /// switch (`--name` or `--name=false`), an integer, a float, or a string. Use `()` for an optional string.\n///\n\
+             /// switch (`--name` or `--name=false`), an integer, a float, or a string. Use `()` for an optional string;\n\
+             /// a call that gets it unchanged omits its option. `--dry-run` works without being declared.\n///\n\
              /// All positional arguments are required. If the last name ends in `...`, it takes all remaining arguments as an\n\
              /// array, which may be empty. The array includes options, except `--dry-run`, which still belongs to the script.\n\
              /// The argument `--` ends the options of the script.\n///\n\
@@ -66,13 +83,20 @@ fn call_options(
     words: Array,
     defaults: Map,
 ) -> EngineResult<Map> {
-    session.mark_arguments_read();
+    let is_declared = declares_dry_run(&defaults);
     let parsed = parse_arguments(&session.setup, words, defaults);
     let mut parsed = parsed.map_err(|error| to_engine_error(error, session, Some(ctx)))?;
 
     let is_on = |value: &Dynamic| !matches!(value.to_string().as_str(), "" | "false" | "0");
     session.declare_dry_run(parsed.iter().any(|(name, value)| is_dry_run_flag(&flag_name(name)) && is_on(value)));
+    if !is_declared {
+        parsed.remove(DRY_RUN);
+    }
+
     for (name, value) in &mut parsed {
+        if value.is_unit() {
+            value.set_tag(UNSET_TAG);
+        }
         if is_dry_run_flag(&flag_name(name)) {
             if is_dry_run_forced(&session.setup.dirs) {
                 *value = true.into();
@@ -81,6 +105,10 @@ fn call_options(
         }
     }
     Ok(parsed)
+}
+
+fn declares_dry_run(defaults: &Map) -> bool {
+    defaults.keys().any(|name| is_dry_run_flag(&flag_name(name)))
 }
 
 /// Options and arguments that a script declares.
@@ -140,10 +168,6 @@ enum ScriptOptionError {
     #[info(argument = word.as_str())]
     #[help("usage: {usage}")]
     TooMany { word: String, usage: String },
-    #[error("this script does not support --dry-run")]
-    #[info(argument = option.as_str())]
-    #[help("remove {option}; if it belongs to the command in the arguments, put -- before that command")]
-    NoDryRun { option: String },
 }
 
 /// Checks the arguments of a call of `options`.
@@ -284,7 +308,12 @@ fn parse_arguments(setup: &SessionSetup, words: Array, defaults: Map) -> Result<
 }
 
 impl DeclaredOptions {
-    fn from_script(words: Array, defaults: Map) -> Result<Self, BadArgument> {
+    fn from_script(words: Array, mut defaults: Map) -> Result<Self, BadArgument> {
+        // Every script has a dry run.
+        if !declares_dry_run(&defaults) {
+            defaults.insert(DRY_RUN.into(), false.into());
+        }
+
         let options = defaults.into_iter().map(|(name, default)| ScriptOption::from_default(&name, default));
         let options = options.collect::<Result<Vec<_>, _>>()?;
 
@@ -355,9 +384,6 @@ impl DeclaredOptions {
             // The script already does a dry run, so this one belongs to the command.
             Some(option) if in_rest && option.is_set && option.value.as_bool() == Ok(true) => Ok(None),
             Some(_) => Ok(name),
-            None if in_rest && !self.options.iter().any(|option| option.has_name("dry_run")) => {
-                Err(ScriptOptionError::NoDryRun { option: word.to_owned() })
-            }
             None => Err(self.unknown_option(word.to_owned())),
         }
     }
@@ -380,26 +406,20 @@ impl DeclaredOptions {
         let mut parts: Vec<String> = self.words.iter().map(|word| placeholder_name(word)).collect();
         parts.extend(self.options.iter().map(|option| format!("[{}]", option.usage())));
         parts.extend(self.rest.iter().map(|rest| format!("[{}{REST_SUFFIX}]", placeholder_name(rest))));
-        if parts.is_empty() { "no arguments or options".to_owned() } else { parts.join(" ") }
+        parts.join(" ")
     }
 
     /// Returns the usage line, and each option with its default and its trailing comment from the script.
     fn describe(&self, script: &str, text: &str) -> String {
         let mut words: String = self.words.iter().map(|word| format!(" {}", placeholder_name(word))).collect();
-        if !self.options.is_empty() {
-            words += " [OPTIONS]";
-        }
+        words += " [OPTIONS]";
         if let Some(rest) = &self.rest {
             words += &format!(" [{}{REST_SUFFIX}]", placeholder_name(rest));
         }
-        let mut lines = vec![format!("Usage: {script}{words}")];
+        let mut lines = vec![format!("Usage: {script}{words}"), "\nOptions:".to_owned()];
 
         let flags: Vec<_> = self.options.iter().map(ScriptOption::usage).collect();
         let width = flags.iter().map(String::len).max().unwrap_or_default();
-        if !flags.is_empty() {
-            lines.push("\nOptions:".to_owned());
-        }
-
         for (option, flag) in self.options.iter().zip(flags) {
             let line = text.lines().find(|line| line.trim_start().starts_with(&format!("{}:", option.name)));
             let mut notes = Vec::new();

@@ -88,10 +88,8 @@ impl PredefinedVariables {
     fn find_value(&self, name: &str) -> Option<Dynamic> {
         match name {
             ETCD => Some(self.current_etcd()),
-            "args" | "opts" => {
-                self.session.mark_arguments_read();
-                Some(if name == "args" { self.args.clone() } else { self.opts.clone() })
-            }
+            "args" => Some(self.args.clone()),
+            "opts" => Some(self.opts.clone()),
             "script_path" => Some(self.script_path.clone()),
             _ => None,
         }

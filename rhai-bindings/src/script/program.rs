@@ -2,7 +2,6 @@
 //! The program is an array of words and never passes through a shell.
 
 use std::process::Stdio;
-use std::sync::Arc;
 use std::time::Duration;
 
 use etcdsh_core::args;
@@ -13,12 +12,11 @@ use etcdsh_core::process_tree::TERMINATION_GRACE;
 use etcdsh_core::program::{OutputBytes, quote_output_end};
 use etcdsh_core::units::{ByteSize, ElapsedTime, KeyBytes};
 use etcdsh_core::value::Value;
-use rhai::{Dynamic, Engine, ImmutableString, NativeCallContext};
+use etcdsh_core::watchdog::LockWatchdog;
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::script::error::{EngineResult, fault_to_engine_error};
 use crate::script::memory::default_memory_limit;
 use crate::script::session::ScriptSession;
 use crate::script::webhook::AnyValue;
@@ -76,28 +74,6 @@ enum RunProgramError {
     #[error("{program} did not exit within {limit}")]
     #[info(code = "command_timeout")]
     Timeout { program: String, limit: ElapsedTime },
-    #[error("the dry run has skipped this program, so it has no result")]
-    #[info(code = "missing_dry_run")]
-    #[help("if the program only reads, pass #{{ dry_run: false }} to run; otherwise use its result only in a real run")]
-    Skipped,
-}
-
-/// What `run` returns in a dry run. Any invented result could send the script down the wrong path.
-#[derive(Debug, Clone)]
-pub(super) struct SkippedProgram;
-
-impl SkippedProgram {
-    /// Makes it an error to read a field.
-    pub(super) fn register(engine: &mut Engine, session: &Arc<ScriptSession>) {
-        let session = Arc::clone(session);
-        let refuse = move |ctx: NativeCallContext<'_>, _: &mut Self, _: ImmutableString| -> EngineResult<Dynamic> {
-            Err(fault_to_engine_error(RunProgramError::Skipped, &session, &ctx))
-        };
-
-        // Rhai also calls the indexer for a property that has no getter. Other uses show the name of the type.
-        engine.register_fn("index$get$", refuse);
-        engine.register_type_with_name::<Self>("skipped program without dry_run: false");
-    }
 }
 
 /// Checks the result of a program, which may be real or simulated.
@@ -187,8 +163,13 @@ pub(crate) async fn run_program(
         .process_group(0)
         .kill_on_drop(true);
 
+    let mut watchdog = LockWatchdog::start();
     let child = command.spawn().map_err(|source| RunProgramError::Start { program: program.clone(), source })?;
-    let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
+    let id = child.id().and_then(|id| i32::try_from(id).ok());
+    let group = id.and_then(Pid::from_raw);
+    if let Some(watchdog) = &mut watchdog {
+        watchdog.watch_processes(id.as_slice());
+    }
 
     let show_output = |line: &str| {
         if options.live {

@@ -18,12 +18,14 @@ use rhai::{
     Array, Dynamic, Engine, EvalAltResult, FnPtr, FuncRegistration, ImmutableString, Map, Module, NativeCallContext,
 };
 
+use crate::script::capabilities::NeededAccess;
 use crate::script::docs;
 use crate::script::error::{EngineResult, to_engine_error};
-use crate::script::operations::{check_allowed, read_arguments};
-use crate::script::program::{ProgramArgs, ProgramResult, SkippedProgram, check_success, list_variables, run_program};
+use crate::script::operations::read_arguments;
+use crate::script::program::{ProgramArgs, ProgramResult, check_success, list_variables, run_program};
 use crate::script::raw_function::build_raw_function;
 use crate::script::session::ScriptSession;
+use crate::script::skipped::SkippedResult;
 use crate::script::value::{ArgumentClosures, to_dynamic};
 use crate::script::webhook::{WebhookArgs, WebhookResult, WebhookUrl, build_request, send_webhook};
 use crate::terminal::secret_input::ask_line;
@@ -71,7 +73,7 @@ pub const IO_FUNCTIONS: &[IoFunction] = &[
                 dry run of the script skips the program, and reading its result is then an error; pass `dry_run: false` if the \
                 program only reads.",
         example: "let version = run([\"etcd\", \"--version\"], #{ dry_run: false }).stdout;",
-        params: ParamList::for_args::<ProgramArgs>(),
+        params: ParamList::for_args::<ProgramArgs>().with_omitted_by_null(&["stdin", "env"]),
         result: Some(ProgramResult::KIND),
         capability: Capability::Exec,
         body: run,
@@ -144,9 +146,9 @@ pub const IO_FUNCTIONS: &[IoFunction] = &[
         name: WEBHOOK,
         about: "Sends a POST request, and fails unless the response has a status from 200 to 299. Redirects are not followed. \
                 Messages show the host of the URL, but not its path, which is often a secret. A dry run of the script sends \
-                nothing.\n\nA script needs `--allow webhook=HOST`, or `--allow webhook=URL` for all URLs with that path prefix.",
+                nothing, and reading the response is then an error.\n\nA script needs `--allow webhook=HOST`, or `--allow webhook=URL` for all URLs with that path prefix.",
         example: "webhook(\"https://hooks.example.com/etcd\", #{ text: \"the backup is old\" });",
-        params: ParamList::for_args::<WebhookArgs>(),
+        params: ParamList::for_args::<WebhookArgs>().with_omitted_by_null(&["headers"]),
         result: Some(WebhookResult::KIND),
         capability: Capability::Read,
         body: webhook,
@@ -156,7 +158,7 @@ pub const IO_FUNCTIONS: &[IoFunction] = &[
         about: "Calls a closure until it returns true, and fails with `wait_timeout` when the timeout expires. A `retryable` \
                 error in the closure counts as false. A dry run of the script calls the closure once, and returns its result.",
         example: "wait_until(|| etcd.quorum().verdict == \"healthy\", \"2min\");",
-        params: ParamList::for_args::<WaitUntilArgs>(),
+        params: ParamList::for_args::<WaitUntilArgs>().with_omitted_by_null(&["timeout"]),
         result: Some(Kind::Bool),
         capability: Capability::Read,
         body: wait_until,
@@ -226,7 +228,7 @@ pub fn find_io_function(name: &str) -> Option<&'static IoFunction> {
 
 /// Registers the functions, once for each number of arguments.
 pub fn register_io_functions(engine: &mut Engine, session: &Arc<ScriptSession>) {
-    SkippedProgram::register(engine, session);
+    SkippedResult::register(engine, session);
 
     let mut module = Module::new();
     for function in IO_FUNCTIONS {
@@ -244,7 +246,9 @@ pub fn register_io_functions(engine: &mut Engine, session: &Arc<ScriptSession>) 
                 let Some(ctx) = ctx else { return Ok(Dynamic::UNIT) };
                 let values = args.iter().map(|argument| argument.flatten_clone()).collect();
                 match call_function(function, &session, &ctx, values) {
-                    Ok(Value::Null) if function.name == RUN => Ok(Dynamic::from(SkippedProgram)),
+                    Ok(report @ Value::Null) if [RUN, WEBHOOK].contains(&function.name) => {
+                        Ok(Dynamic::from(SkippedResult { report, unknown: &[] }))
+                    }
                     Ok(result) => Ok(to_dynamic(result)),
                     Err(error) => Err(to_engine_error(error, &session, Some(&ctx))),
                 }
@@ -275,7 +279,7 @@ fn find_rhai_type(kind: Kind) -> TypeId {
 /// One call of a function.
 struct IoCall<'a> {
     function: &'static IoFunction,
-    session: &'a ScriptSession,
+    session: &'a Arc<ScriptSession>,
     ctx: &'a NativeCallContext<'a>,
     closures: Vec<FnPtr>,
     /// The argument `dry_run`, if it is given.
@@ -284,7 +288,7 @@ struct IoCall<'a> {
 
 fn call_function(
     function: &'static IoFunction,
-    session: &ScriptSession,
+    session: &Arc<ScriptSession>,
     ctx: &NativeCallContext<'_>,
     values: Vec<Dynamic>,
 ) -> Result<Value> {
@@ -292,10 +296,7 @@ fn call_function(
 
     let mut closures = ArgumentClosures::default();
     let args = read_arguments(function.name, function.params, values, &mut closures)?;
-    let dry_run = match args.get(DRY_RUN) {
-        None | Some(Value::Null) => None,
-        Some(given) => Some(*given == Value::Bool(true)),
-    };
+    let dry_run = args.get(DRY_RUN).map(|given| *given == Value::Bool(true));
 
     let args = complete_args(&function.params.params, args, &|path| session.setup.dirs.absolute_path(path))?;
     (function.body)(&IoCall { function, session, ctx, closures: closures.into_inner(), dry_run }, args)
@@ -304,7 +305,7 @@ fn call_function(
 impl IoCall<'_> {
     /// Checks the capability. Then [`ScriptIo`] supplies the result, or the real call is made.
     fn execute(&self, args: &Record, work: impl FnOnce() -> Result<Value>) -> Result<Value> {
-        check_allowed(self.session, self.function.capability, self.function.name)?;
+        self.session.check_allowed(NeededAccess::Capability(self.function.capability), self.function.name)?;
 
         if let Some(script_io) = self.session.script_io()
             && let Some(answer) = script_io.intercept_call(self.function.name, args)
@@ -343,16 +344,17 @@ fn run(call: &IoCall<'_>, args: Record) -> Result<Value> {
     Ok(result)
 }
 
+/// Returns null if the webhook is skipped.
 fn webhook(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let WebhookArgs { url, timeout, .. } = WebhookArgs::read(args.clone())?;
     let url = WebhookUrl::parse(&url)?;
     let request = build_request(&url, &args)?;
 
     if call.skip_effect(&format!("send a webhook to {url}")) {
-        return to_value(&WebhookResult { status: 0, body: String::new() }).map_err(Error::internal);
+        return Ok(Value::Null);
     }
 
-    call.session.setup.capabilities.check_webhook(&url)?;
+    call.session.check_allowed(NeededAccess::Webhook(Some(&url)), WEBHOOK)?;
     call.execute(&args, || {
         let result = call.session.driver()?.block_on(send_webhook(call.session, &url, request, timeout))?;
         to_value(&result).map_err(Error::internal)

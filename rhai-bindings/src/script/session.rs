@@ -9,17 +9,17 @@ use etcdsh_core::Result;
 use etcdsh_core::args::is_dry_run_flag;
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
-use etcdsh_core::error::ErrorInfo;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::blocking::OperationRunner;
 use etcdsh_core::frontend::predicted_files::FileView;
 use etcdsh_core::frontend::script_dry_run::{ScriptDryRun, is_dry_run_forced};
+use etcdsh_core::observe::call::script::ScriptRuns;
 use etcdsh_core::profile::{self, SettingLayers};
-use etcdsh_core::spec::Capability;
 use etcdsh_core::units::{UtcTimestamp, escape_text};
 use etcdsh_core::value::Record;
 use parking_lot::Mutex;
 
+use crate::script::capabilities::{CheckedScript, GrantedCapabilities};
 use crate::script::cluster::SelectedCluster;
 use crate::script::error::{EngineResult, to_engine_error};
 use crate::script::failed_run::FailedRun;
@@ -27,7 +27,6 @@ use crate::script::screens::{LastScreen, LoggedResults, PendingLog, ScriptAudien
 use crate::script::script_io::ScriptIo;
 use crate::script::simulation::Simulation;
 use crate::script::stop_reason::StopReason;
-use crate::script::webhook::WebhookUrl;
 use crate::terminal::interrupt::InterruptState;
 
 /// Returns an environment variable.
@@ -36,64 +35,6 @@ pub type EnvFn = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
 pub type PrintFn = Box<dyn Fn(&str) -> io::Result<()> + Send + Sync>;
 /// Handles the events of a running operation.
 pub type EventFn = Box<dyn Fn(&OperationEvent) + Send + Sync>;
-
-/// Capabilities of a script.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GrantedCapabilities {
-    capabilities: Vec<Capability>,
-    /// Allowed URLs for webhooks; without a list, all are allowed.
-    webhooks: Option<Vec<WebhookUrl>>,
-}
-
-#[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("this script is not allowed to send a webhook to this URL on {0}")]
-#[info(code = "not_allowed")]
-#[help("run the script with --allow webhook={_0}")]
-struct WebhookNotAllowed(String);
-
-impl GrantedCapabilities {
-    /// All capabilities and webhook URLs, for interactive use.
-    pub fn all() -> Self {
-        GrantedCapabilities { capabilities: Capability::ALL.to_vec(), webhooks: None }
-    }
-
-    /// Reading, and the listed capabilities.
-    pub fn read_only_and(more: &[Capability]) -> Self {
-        GrantedCapabilities { capabilities: [&[Capability::Read], more].concat(), webhooks: Some(Vec::new()) }
-    }
-
-    #[must_use]
-    pub fn without(mut self, withheld: &[Capability]) -> Self {
-        self.capabilities.retain(|capability| !withheld.contains(capability));
-        self
-    }
-
-    /// Allows webhooks to these URLs only.
-    #[must_use]
-    pub fn with_webhooks(self, addresses: Vec<WebhookUrl>) -> Self {
-        GrantedCapabilities { webhooks: Some(addresses), ..self }
-    }
-
-    /// Reports whether a capability is granted.
-    pub fn contains(&self, capability: Capability) -> bool {
-        self.capabilities.contains(&capability)
-    }
-
-    /// Reports whether a webhook may go anywhere at all.
-    pub fn has_webhooks(&self) -> bool {
-        self.webhooks.as_ref().is_none_or(|addresses| !addresses.is_empty())
-    }
-
-    /// Checks that a webhook may go to this URL.
-    ///
-    /// # Errors
-    /// The URL is not allowed.
-    pub fn check_webhook(&self, url: &WebhookUrl) -> Result<()> {
-        let is_allowed =
-            self.webhooks.as_ref().is_none_or(|addresses| addresses.iter().any(|address| address.covers(url)));
-        if is_allowed { Ok(()) } else { Err(WebhookNotAllowed(url.to_string()).into()) }
-    }
-}
 
 /// Settings and output functions of a session.
 pub struct SessionSetup {
@@ -139,10 +80,12 @@ pub struct ScriptSession {
     /// Number of the running evaluation, and of the last one that exceeded the memory limit.
     evaluation: AtomicU64,
     exhausted: AtomicU64,
-    /// True once the script has read its arguments or options.
-    has_read_words: AtomicBool,
     has_printed: AtomicBool,
-    pub(super) dry_run: ScriptDryRun,
+    pub(crate) dry_run: ScriptDryRun,
+    /// The script, if the session runs exactly one.
+    pub script: OnceLock<CheckedScript>,
+    /// The runs of that script.
+    pub runs: ScriptRuns,
     /// True once an operation has been called that may change something.
     pub(crate) has_effect: AtomicBool,
     /// Value of the option `dry_run`, once `options` has read it.
@@ -169,9 +112,10 @@ impl ScriptSession {
             unwritable: OnceLock::new(),
             evaluation: AtomicU64::new(0),
             exhausted: AtomicU64::new(0),
-            has_read_words: AtomicBool::new(false),
             has_printed: AtomicBool::new(false),
             dry_run: ScriptDryRun::default(),
+            script: OnceLock::new(),
+            runs: ScriptRuns::default(),
             has_effect: AtomicBool::new(false),
             declared_dry_run: OnceLock::new(),
             script_io: OnceLock::new(),
@@ -241,11 +185,6 @@ impl ScriptSession {
 
 /// Arguments of the script.
 impl ScriptSession {
-    /// Records that the script has read its arguments or options.
-    pub fn mark_arguments_read(&self) {
-        self.has_read_words.store(true, Ordering::Relaxed);
-    }
-
     /// Records whether the options of the script ask for a dry run.
     pub fn declare_dry_run(&self, is_dry: bool) {
         self.declared_dry_run.get_or_init(|| is_dry);
@@ -262,11 +201,6 @@ impl ScriptSession {
 
         let mut options = self.setup.opts.iter().map(|(name, _)| format!("--{name}"));
         self.setup.args.iter().any(|word| is_dry_run_flag(word)) || options.any(|name| is_dry_run_flag(&name))
-    }
-
-    /// Reports whether the script was called with `--dry-run` but has not read its arguments.
-    pub fn ignores_dry_run(&self) -> bool {
-        !self.has_read_words.load(Ordering::Relaxed) && self.is_dry_run() && !is_dry_run_forced(&self.setup.dirs)
     }
 
     pub(super) fn view_files(&self) -> FileView<'_> {

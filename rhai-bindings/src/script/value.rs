@@ -9,8 +9,9 @@ use rhai::{Array, Blob, Dynamic, FLOAT, FnPtr, INT, ImmutableString, Map};
 
 use crate::render::rhai_syntax::translate_text;
 use crate::script::cluster::Cluster;
-use crate::script::program::SkippedProgram;
+use crate::script::options::is_unset_option;
 use crate::script::quantities::NumberUnit;
+use crate::script::skipped::SkippedResult;
 use crate::script::stream::Rows;
 use crate::script::tables::ColumnChoice;
 
@@ -50,8 +51,10 @@ pub fn from_dynamic_with_units(value: &Dynamic) -> Value {
 }
 
 fn convert_dynamic(value: &Dynamic, with_units: bool) -> Value {
-    if value.is_unit() || value.is::<SkippedProgram>() {
+    if value.is_unit() {
         Value::Null
+    } else if let Some(skipped) = value.read_lock::<SkippedResult>() {
+        convert_dynamic(&to_dynamic(skipped.report.clone()), with_units)
     } else if let Ok(flag) = value.as_bool() {
         Value::Bool(flag)
     } else if let Ok(number) = value.as_int() {
@@ -107,8 +110,10 @@ impl ArgumentClosures {
         let value = value.flatten();
         let kind = value.type_name();
 
-        if value.is_unit() || value.is::<SkippedProgram>() {
+        if value.is_unit() {
             Ok(Value::Null)
+        } else if let Some(skipped) = value.read_lock::<SkippedResult>() {
+            Ok(skipped.report.clone())
         } else if let Ok(flag) = value.as_bool() {
             Ok(Value::Bool(flag))
         } else if let Ok(number) = value.as_int() {
@@ -133,7 +138,7 @@ impl ArgumentClosures {
             let items = value.cast::<Array>().into_iter();
             items.map(|item| self.read_argument(argument, item)).collect::<Result<_>>().map(Value::List)
         } else if value.is_map() {
-            self.read_named_arguments(value.cast::<Map>()).map(Value::Record)
+            self.read_fields(value.cast::<Map>()).map(Value::Record)
         } else {
             let name = Some(argument.to_owned());
             let expected = "a data value or a closure".to_owned();
@@ -141,11 +146,16 @@ impl ArgumentClosures {
         }
     }
 
-    /// Converts a map of named arguments.
+    /// Converts a map of named arguments, without those that `options` has left unset.
     ///
     /// # Errors
     /// A value is neither data nor a closure.
-    pub fn read_named_arguments(&mut self, map: Map) -> Result<Record> {
+    pub fn read_options(&mut self, mut map: Map) -> Result<Record> {
+        map.retain(|_, value| !is_unset_option(value));
+        self.read_fields(map)
+    }
+
+    fn read_fields(&mut self, map: Map) -> Result<Record> {
         map.into_iter()
             .map(|(name, value)| {
                 let value = self.read_argument(&name, value)?;

@@ -46,7 +46,7 @@ etcdsh_core::args! {
 etcdsh_core::record! {
     /// Response to a webhook.
     pub struct WebhookResult {
-        /// HTTP status; 0 if nothing was sent.
+        /// HTTP status.
         status: i64,
         /// The first MiB of the response body, as a string.
         body: String,

@@ -4,10 +4,10 @@ use etcdsh_core::catalogue::CATALOGUE;
 use rstest::rstest;
 
 use super::{error_report, setup, test_interpreter};
+use crate::script::capabilities::GrantedCapabilities;
 use crate::script::check::{keep_all_code, lint_script};
 use crate::script::docs;
 use crate::script::engine::{Interpreter, run_on_deep_stack};
-use crate::script::session::GrantedCapabilities;
 
 fn checking_interpreter() -> Interpreter {
     test_interpreter(setup(GrantedCapabilities::all(), Default::default()), keep_all_code)

@@ -7,10 +7,11 @@ use etcdsh_core::codes::ErrorCode;
 use etcdsh_core::spec::Capability;
 
 use super::setup;
+use crate::script::capabilities::GrantedCapabilities;
 use crate::script::check::{keep_all_code, lint_script};
 use crate::script::docs;
 use crate::script::engine::{Interpreter, run_on_deep_stack};
-use crate::script::session::{GrantedCapabilities, ScriptSession};
+use crate::script::session::ScriptSession;
 use crate::script::webhook::WebhookUrl;
 
 /// Returns the findings of each script, as `line code: problem; help`.

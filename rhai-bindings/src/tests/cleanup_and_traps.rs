@@ -3,8 +3,8 @@
 use rstest::rstest;
 
 use super::{catch_script, error_report, interpreter, script_value};
+use crate::script::capabilities::GrantedCapabilities;
 use crate::script::engine::{ScriptFailure, run_on_deep_stack};
-use crate::script::session::GrantedCapabilities;
 
 /// Returns what a script prints, and how it ends. It may call `interrupt()` in place of Ctrl-C.
 fn run_to_end(script: &str) -> String {

@@ -9,15 +9,16 @@ use rhai::Scope;
 use rstest::rstest;
 
 use super::{catch_script, error_report, interpreter, script_value, setup};
+use crate::script::capabilities::GrantedCapabilities;
 use crate::script::cluster::Cluster;
 use crate::script::engine::{Interpreter, run_on_deep_stack};
-use crate::script::session::{GrantedCapabilities, ScriptSession, SessionSetup};
+use crate::script::session::{ScriptSession, SessionSetup};
 use crate::terminal::interrupt::InterruptState;
 
 #[rstest]
 #[case("#{ dry_run: true }", "0")]
 #[case("#{ dry_run: false }", "\"not_allowed\"")]
-#[case("#{ dry_run: () }", "\"not_allowed\"")]
+#[case("#{ dry_run: () }", "\"invalid_argument\"")]
 #[case("#{ dry_run: \"true\" }", "\"not_allowed\"")]
 #[case("#{ dry_run: 1 }", "\"not_allowed\"")]
 fn a_dry_run_needs_no_capability(#[case] options: &str, #[case] expected: &str) {
@@ -26,14 +27,16 @@ fn a_dry_run_needs_no_capability(#[case] options: &str, #[case] expected: &str) 
 }
 
 #[rstest]
-#[case("etcd.test_guarded()", "\"dry_run_ignored\"")]
-#[case("run([\"true\"], #{ dry_run: false })", "\"dry_run_ignored\"")]
+#[case("caught = etcd.test_guarded().number", "0")]
+#[case("run([\"/absent\"], #{ dry_run: false })", "\"command_failed\"")]
+#[case("run([\"true\"]).status", "\"missing_dry_run\"")]
+#[case("options(#{}); caught = etcd.test_guarded().number", "0")]
 #[case("caught = etcd.test_echo(\"a\").text", "\"a\"")]
 #[case("let given = options(#{ dry_run: false }); caught = etcd.test_guarded(given).number", "0")]
 #[case("if args[0] == \"--dry-run\" { caught = etcd.test_guarded().number }", "0")]
-#[case("options(#{ dry_run: false }); caught = etcd.test_guarded(#{ dry_run: () }).number", "0")]
+#[case("options(#{ dry_run: false }); caught = etcd.test_guarded(#{ dry_run: () }).number", "\"invalid_argument\"")]
 #[case("options(#{ dry_run: false }); caught = etcd.test_guarded(#{ dry_run: false }).number", "1")]
-fn changes_fail_if_the_script_ignores_dry_run(#[case] call: &str, #[case] expected: &str) {
+fn every_script_has_a_dry_run(#[case] call: &str, #[case] expected: &str) {
     let script = catch_script(call, "error.code");
     let done = run_on_deep_stack(move || {
         let args = vec!["--dry-run".to_owned()];

@@ -50,6 +50,8 @@ const fn spec(name: &'static str, capability: Capability) -> OperationSpec {
         row_noun: "results",
         raw_column: None,
         input: None,
+        omitted_by_null: &[],
+        real_run_columns: &[],
     }
 }
 

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use rstest::rstest;
 
 use super::setup;
+use crate::script::capabilities::GrantedCapabilities;
 use crate::script::engine::{Interpreter, run_on_deep_stack};
-use crate::script::session::{GrantedCapabilities, ScriptSession, SessionSetup};
+use crate::script::session::{ScriptSession, SessionSetup};
 use crate::terminal::interrupt::InterruptState;
 
 /// Arguments declared by most tests.
@@ -104,7 +105,6 @@ fn dry_run_is_recognized_after_the_arguments(#[case] words: &[&str], #[case] is_
 #[case(COMMAND, &["a", "b", "--dryrun"], "--dryrun", "--dry-run")]
 #[case(COMMAND, &["a", "b", "-dry-run"], "-dry-run", "--dry-run")]
 #[case(COMMAND, &["a", "\u{2014}dry-run"], "\u{2014}dry-run", "--dry-run")]
-#[case("options([\"members...\"], #{})", &["infra1", "--dry-run"], "--dry-run", "put -- before")]
 #[case("options(#{})", &["extra"], "extra", "usage: ")]
 #[case("options(#{})", &["--help"], "--help", "usage: ")]
 #[case("options(#{ list: [] })", &[], "list", "")]
@@ -132,6 +132,28 @@ fn an_error_shows_the_refused_value(#[case] words: &[&str], #[case] value: &str)
     let script = format!("let seen = (); try {{ {DECLARED} }} catch (error) {{ seen = error.message }} seen");
     let message = run_with_words(&script, words).unwrap();
     assert!(message.contains(value), "{message}");
+}
+
+#[test]
+fn dry_run_needs_no_declaration() {
+    let script = r#"[options(["members..."], #{}), type_of(run(["true"]))]"#;
+    let value = run_with_words(script, &["infra1", "--dry-run"]).unwrap();
+    assert_eq!(value, r#"[#{"members": ["infra1"]}, "result that the dry run has skipped"]"#);
+}
+
+#[rstest]
+#[case::unset_option("options(#{ size: () })", true)]
+#[case::copied("#{ size: options(#{ size: () }).size }", true)]
+#[case::literal("#{ size: () }", false)]
+#[case::failed_lookup(r#"#{ size: options(#{ size: () }).get("szie") }"#, false)]
+fn only_an_unset_option_is_omitted(#[case] named: &str, #[case] is_omitted: bool) {
+    let script = super::catch_script(&format!(r#"caught = etcd.test_echo("a", {named}).size"#), "error.code");
+    let done = run_on_deep_stack(move || {
+        let setup = SessionSetup { args: Vec::new(), ..setup(GrantedCapabilities::all(), Arc::default()) };
+        super::test_interpreter(setup, |_| {}).run("test", &script).unwrap().to_string()
+    });
+
+    assert_eq!(done.unwrap(), if is_omitted { "1048576" } else { "invalid_argument" });
 }
 
 #[test]

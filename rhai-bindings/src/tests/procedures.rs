@@ -15,8 +15,9 @@ use parking_lot::Mutex;
 use rstest::rstest;
 
 use super::{catch_script, error_report, script_value, setup, test_interpreter};
+use crate::script::capabilities::GrantedCapabilities;
 use crate::script::script_io::ScriptIo;
-use crate::script::session::{GrantedCapabilities, SessionSetup};
+use crate::script::session::SessionSetup;
 use crate::script::webhook::WebhookUrl;
 
 /// Runs a script in a directory. Returns its value or its report, and its lines on standard error.
@@ -139,10 +140,11 @@ fn dry_run_has_no_effects_and_needs_no_capabilities(#[case] head: &str, #[case] 
     let directory = tempfile::tempdir().unwrap();
     let script = format!(
         r#"{head} write_file("a", "b"); run(["touch", "a"]);
-        [webhook("http://127.0.0.1:1/secret", "c").status, wait_until(|| false)]"#
+        let code = (); try {{ webhook("http://127.0.0.1:1/secret", "c").status }} catch (error) {{ code = error.code }}
+        [code, wait_until(|| false)]"#
     );
     let (value, notes) = run_in(directory.path(), read_only(), &[flag], &script);
-    assert_eq!((value.as_str(), notes.len()), ("[0, false]", 4));
+    assert_eq!((value.as_str(), notes.len()), (r#"["missing_dry_run", false]"#, 4));
     assert!(notes.iter().all(|note| note.starts_with("dry run: would") && !note.contains("secret")), "{notes:?}");
     assert!(!directory.path().join("a").exists());
     let (refused, _) = run_in(

@@ -4,7 +4,7 @@ use rhai::Engine;
 use rstest::rstest;
 
 use super::{catch_script, interpreter, script_value};
-use crate::script::session::GrantedCapabilities;
+use crate::script::capabilities::GrantedCapabilities;
 
 /// A size of 2048 bytes, a duration of 1.5 s, and a difference of one day.
 const VALUES: &str = r#"let row = etcd.test_kinds(); let t = "2026-01-02T00:00:00Z"; let age = t - "2026-01-01";"#;
@@ -20,6 +20,8 @@ const VALUES: &str = r#"let row = etcd.test_kinds(); let t = "2026-01-02T00:00:0
 #[case("age", "0", r#"parse_duration("1d")"#, r#"age + "1s""#)]
 #[case("age / 1_000_000_000", "3600", "86400", "90000.5")]
 #[case("row.span", "1000", "1_500_000_000", "2e9")]
+#[case(r#""5min""#, r#""90s""#, r#""300s""#, r#""10min""#)]
+#[case(r#""2GB""#, r#""900MB""#, r#""2000MB""#, r#""10GB""#)]
 #[case("t", r#""2026-01-02T00:30:00+01:00""#, r#""2026-01-02""#, r#""2026-01-02T00:00:00.5Z""#)]
 #[case("t", r#"t - "1h""#, r#""2026-01-01" + age"#, r#""1ms" + t"#)]
 #[case("t", "0", "1_767_312_000_000_000_000", "now() + \"36500d\"")]
@@ -98,7 +100,7 @@ fn calculation_without_a_meaning_is_an_error(#[case] script: &str, #[case] code:
 #[test]
 fn other_operands_have_the_results_of_plain_rhai() {
     let numbers = ["0", "3", "-7", "9223372036854775807", "3.0", "0.1 + 0.2", "3.0000000000000004"];
-    let texts = [r#""""#, r#""abcab""#, r#""ab""#, r#""10s""#, r#""9s""#];
+    let texts = [r#""""#, r#""abcab""#, r#""ab""#, r#""10s""#, r#""9kB""#, r#""9""#];
     let others = ["()", "true", "'a'", "[1]", "#{ a: 1 }", "blob(1, 97)", "1..3"];
     let operators = ["<", "<=", ">", ">=", "==", "!=", "+", "-", "*", "/", "%", "&", "+=", "-=", "*=", "/="];
     let ours = interpreter(GrantedCapabilities::all()).0.engine;

@@ -7,7 +7,8 @@ use etcdsh_core::data_source::DataSource;
 use etcdsh_core::value::{Record, Value};
 
 use super::setup;
-use crate::script::session::{GrantedCapabilities, ScriptSession};
+use crate::script::capabilities::GrantedCapabilities;
+use crate::script::session::ScriptSession;
 use crate::terminal::interrupt::InterruptState;
 
 #[test]

@@ -44,6 +44,8 @@ const fn spec(name: &'static str) -> OperationSpec {
         read_only_hosts: HostReading::Never,
         examines_hosts: false,
         shows_prediction: false,
+        omitted_by_null: &[],
+        real_run_columns: &[],
         runs_until_stopped: false,
         multi_cluster: None,
         examples: &[],

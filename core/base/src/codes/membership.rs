@@ -44,10 +44,10 @@ declare_codes! {
         remedy: "Check with `member list` whether the member was already added.",
     }
     MEMBER_HEALTHY = "member_healthy" {
-        meaning: "The member to replace is healthy.",
-        remedy: "Find the faulty member with `health` and `hash`. Override this only to replace a healthy member on \
-            purpose.",
-        allow: Offered(&[&["member replace"]]),
+        meaning: "The member to replace is healthy, or removing a healthy voter would leave fewer than three voters.",
+        remedy: "Find the faulty member with `health` and `hash`. Override this only to replace a healthy member or to \
+            shrink the cluster on purpose.",
+        allow: Offered(&[&["member replace", "member remove"]]),
     }
     MEMBER_NOT_FOUND = "member_not_found" {
         meaning: "The cluster or the sandbox has no such member.",

@@ -24,10 +24,8 @@ declare_codes! {
             `--wait` to the command.",
     }
     DRY_RUN_IGNORED = "dry_run_ignored" {
-        meaning: "A dry run cannot go on: the script does not read its options, a command has no dry run, or the \
-            prediction of a block in Nushell is lost.",
-        remedy: "In Rhai, read the option with `options(#{ dry_run: false })`. Skip a command without a dry run while \
-            the variable ETCDSH_DRY_RUN is set.",
+        meaning: "A dry run cannot go on: a command has no dry run, or the prediction of a block in Nushell is lost.",
+        remedy: "Skip a command without a dry run while the variable ETCDSH_DRY_RUN is set.",
     }
     NO_TERMINAL = "no_terminal" {
         meaning: "The script asks a question, but has no terminal.",

@@ -12,10 +12,10 @@ use rustix::process::{Pid, getpgrp};
 use rustix::termios::{InputModes, LocalModes, OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr};
 
 use super::is_log_line;
-use super::watchdog::ProcessWatchdog;
 use crate::caller_dirs::TerminalGroup;
 use crate::process_tree::ProcessTree;
 use crate::wait::{MAX_PAUSE, sleep};
+use crate::watchdog::ProcessWatchdog;
 
 const TERMINAL: &str = "/dev/tty";
 /// kubectl sets this variable for a login plugin.

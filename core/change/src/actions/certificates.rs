@@ -22,7 +22,7 @@ use crate::engine::{RunningStep, StepEffect, assess_shown, execute_plan};
 use crate::gate::wait::{StartWait, is_rejected_login};
 use crate::plan::hosts::{check_hosts_ready, find_foreign_data, require_driver};
 use crate::plan::{guard, refusals};
-use crate::{ChangeOptions, ChangePlan, ChangeReport, HostClosures, report_dry_run};
+use crate::{ChangeOptions, ChangePlan, ChangeReport, HostClosures, report_awaiting_catch_up};
 
 /// The time for which a restarted member must serve, as in `rolling-restart`.
 pub const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -43,7 +43,7 @@ pub async fn run_replacements(
     check_hosts_ready(ctx, view, &mut plan, &options.allow).await?;
     if options.dry_run {
         crate::simulate::preview::warn_of_running_change(ctx, view).await;
-        let report = report_dry_run(plan.clone(), view, &options.allow);
+        let report = report_awaiting_catch_up(ctx, &plan, view, &options.allow);
         if report.ok {
             crate::simulate::predicted_steps::record_files(ctx, &plan)?;
         }

@@ -19,7 +19,7 @@ use crate::simulate::replay::simulate_with_election;
 
 /// Records an approved plan, if the real run of the script would execute it. Returns the ID of the member that it adds.
 pub(crate) fn record_plan(ctx: &CallContext<'_>, plan: &ChangePlan, view: &ClusterView) -> Result<Option<MemberId>> {
-    if !ctx.prediction.is_some_and(|usage| usage.is_step) {
+    if !ctx.is_predicted_step() {
         return Ok(None);
     }
     let Some(mut prediction) = find_prediction(ctx) else { return Ok(None) };

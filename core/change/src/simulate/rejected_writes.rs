@@ -1,6 +1,7 @@
 //! The writes that etcd would reject. Only a dry run looks for them, because a real run gets etcd's own response.
 
-use etcdsh_base::error::Result;
+use etcdsh_base::codes;
+use etcdsh_base::error::{ErrorInfo, Result};
 use etcdsh_base::units::KeyBytes;
 use etcdsh_client::rpc::{AlarmKind, ReadConsistency, covers_range, find_reader};
 use etcdsh_observe::ClusterView;
@@ -82,12 +83,29 @@ impl PlannedWrites<'_> {
     }
 }
 
-/// Returns a refusal for a missing permission, a value that is too large, and an exceeded quota.
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("etcd would reject the request: {cause}")]
+#[info(code = *code)]
+#[help("{remedy}")]
+pub(crate) struct WriteRejection {
+    /// The code of etcd's own response.
+    code: &'static str,
+    cause: String,
+    remedy: &'static str,
+}
+
+impl WriteRejection {
+    pub(crate) fn to_refusal(&self) -> StepRefusal {
+        refusal(RefusalCode::ServerWouldRefuse, self.to_string(), self.remedy)
+    }
+}
+
+/// Predicts a missing permission, a value that is too large, and an exceeded quota.
 pub(crate) async fn predict_rejections(
     ctx: &CallContext<'_>,
     view: &ClusterView,
     plan: &ChangePlan,
-) -> Result<Vec<StepRefusal>> {
+) -> Result<Vec<WriteRejection>> {
     let is_write = |action: &ChangeAction| action.traits().writes_keys || matches!(action, ChangeAction::GrantLease(_));
     if !view.confirmed || !plan.actions().any(is_write) {
         return Ok(Vec::new());
@@ -99,33 +117,31 @@ pub(crate) async fn predict_rejections(
     let mut writes = PlannedWrites { permissions: permissions.as_ref().map(Vec::from_iter), ..Default::default() };
     writes.add_plan(plan)?;
 
-    let mut refusals = Vec::new();
+    let mut rejections = Vec::new();
     if let Some(keys) = writes.denied {
-        let message = format!("etcd would reject the request: the user may not write {keys}");
+        let cause = format!("the user may not write {keys}");
         let remedy = "give one of the user's roles that permission with `role grant`";
-        refusals.push(refusal(RefusalCode::ServerWouldRefuse, message, remedy));
+        rejections.push(WriteRejection { code: codes::PERMISSION_DENIED, cause, remedy });
     }
 
     if let Some((size, key)) = writes.largest
         && size > SMALL_REQUEST
         && node.is_too_large(size, cluster.call_deadline()).await
     {
-        let message =
-            format!("etcd would reject the request: the value of {key} is too large for its --max-request-bytes");
+        let cause = format!("the value of {key} is too large for its --max-request-bytes");
         let remedy = "store a smaller value, or split it over several keys";
-        refusals.push(refusal(RefusalCode::ServerWouldRefuse, message, remedy));
+        rejections.push(WriteRejection { code: codes::TOO_LARGE, cause, remedy });
     }
 
+    let lack_space = |cause| WriteRejection { code: codes::NOSPACE, cause, remedy: "run `space recover` first" };
     if writes.needs_space && view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace) {
-        let message = "etcd would reject the request: the cluster has a NOSPACE alarm";
-        refusals.push(refusal(RefusalCode::ServerWouldRefuse, message, "run `space recover` first"));
+        rejections.push(lack_space("the cluster has a NOSPACE alarm".to_owned()));
     } else if writes.needs_space
         // An earlier step of the script may have freed the space.
         && !ctx.follows_dry_run
         && let Some(member) = list_full_members(ctx, view).await.first()
     {
-        let message = format!("etcd would reject the request: the database of {member} has reached its quota");
-        refusals.push(refusal(RefusalCode::ServerWouldRefuse, message, "run `space recover` first"));
+        rejections.push(lack_space(format!("the database of {member} has reached its quota")));
     }
-    Ok(refusals)
+    Ok(rejections)
 }

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::call::confirmation::{AskFn, PendingConfirmation};
 use crate::call::data_source::DbFile;
-use crate::call::script::{PredictionUse, SimulatedPrograms};
+use crate::call::script::{PredictionUse, ScriptRuns, SimulatedPrograms};
 use crate::replay::Replay;
 
 /// Token that Ctrl-C cancels; each call has its own.
@@ -199,6 +199,8 @@ pub struct CallContext<'a> {
     pub follows_dry_run: bool,
     /// Present if the call sees the cluster as the earlier changes of a script's dry run would have left it.
     pub prediction: Option<PredictionUse<'a>>,
+    /// Present if the call is part of a script or a block, which lists its runs if it ends early.
+    pub script_runs: Option<&'a ScriptRuns>,
     /// Present if the closures have no real effects, so that they can be called on a recording.
     pub simulated_runs: Option<&'a dyn SimulatedPrograms>,
     pub stop_closure: Option<StopFn>,
@@ -241,6 +243,7 @@ impl<'a> CallContext<'a> {
             predicts_result: false,
             follows_dry_run: false,
             prediction: None,
+            script_runs: None,
             simulated_runs: None,
             stop_closure: None,
             turn: Arc::default(),
@@ -274,6 +277,11 @@ impl CallContext<'_> {
     /// Returns the recording, if the call runs on one.
     pub fn replay(&self) -> Option<&Replay> {
         self.replay
+    }
+
+    /// Returns true for the dry run of a change that the real run of its script would make. It fails as that would.
+    pub fn is_predicted_step(&self) -> bool {
+        self.prediction.is_some_and(|usage| usage.is_step)
     }
 
     /// Returns the cluster of the call.
@@ -448,6 +456,7 @@ impl CallContext<'_> {
             predicts_result: self.predicts_result,
             follows_dry_run: self.follows_dry_run,
             prediction: self.prediction,
+            script_runs: self.script_runs,
             simulated_runs: self.simulated_runs,
             stop_closure: self.stop_closure.clone(),
             turn: Arc::clone(&self.turn),

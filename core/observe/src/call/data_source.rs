@@ -53,7 +53,7 @@ const SINGLE_SETTINGS: [&str; 8] =
 
 /// Returns true if the settings of a call select multiple clusters.
 pub fn selects_multiple_clusters(flags: &Record) -> bool {
-    SelectionArgs::PARAMS.iter().any(|param| flags.get(param.name).is_some_and(|value| *value != Value::Null))
+    SelectionArgs::PARAMS.iter().any(|param| flags.get(param.name).is_some())
 }
 
 /// One of multiple clusters.
@@ -132,8 +132,7 @@ pub fn split_point_in_time(name: &Path) -> Option<(PathBuf, PastLimit)> {
 /// # Errors
 /// The value is invalid, or both are given.
 pub fn move_time_into_db(settings: &mut Record) -> Result<(), BadArgument> {
-    let mut take = |name| settings.remove(name).filter(|value| *value != Value::Null);
-    let (argument, limit) = match (take("at"), take("revision")) {
+    let (argument, limit) = match (settings.remove("at"), settings.remove("revision")) {
         (None, None) => return Ok(()),
         (Some(at), None) => ("at", PastLimit::Time(from_value(at).map_err(|bad| bad.for_argument("at"))?)),
         (None, Some(revision)) => {
@@ -159,18 +158,12 @@ impl DataSource {
     /// # Errors
     /// A setting is invalid, or the call has both a file and a cluster.
     pub fn from_layers(mut layers: SettingLayers<'_>, dirs: &CallerDirs) -> Result<Self> {
-        check_named_cluster(&layers.flags)?;
         if selects_multiple_clusters(&layers.flags) {
             return select_profiles(layers, dirs).map(DataSource::Clusters);
         }
-        for param in SelectionArgs::PARAMS {
-            layers.flags.remove(param.name);
-        }
 
-        if let Some(path) = layers.flags.remove("replay").filter(|path| *path != Value::Null) {
-            if let Some((name, _)) =
-                layers.flags.iter().find(|(_, value)| !matches!(value, Value::Null | Value::Bool(false)))
-            {
+        if let Some(path) = layers.flags.remove("replay") {
+            if let Some((name, _)) = layers.flags.iter().find(|(_, value)| **value != Value::Bool(false)) {
                 let problem = format!("cannot be combined with `--{}`", name.replace('_', "-"));
                 return Err(BadArgument::invalid("replay", problem, "omit the connection settings").into());
             }
@@ -193,7 +186,7 @@ impl DataSource {
             return resolve_profile(layers, dirs).map(DataSource::Cluster);
         };
 
-        if layers.flags.iter().any(|(_, value)| *value != Value::Null) {
+        if !layers.flags.is_empty() {
             let help = "pass either `--db` or connection settings";
             return Err(BadArgument::invalid("db", "cannot be combined with connection settings", help).into());
         }
@@ -227,33 +220,12 @@ impl DataSource {
     }
 }
 
-/// The options that name a cluster.
-pub(super) const CLUSTER_OPTIONS: [&str; 5] = ["profile", "endpoints", "discovery_srv", "profiles", "label"];
-
-/// Refuses a cluster that is named by nothing, as by an unset variable. The call would go to the default cluster.
-/// A file may be null: it is only read, and that is how a script passes on its optional `--db`.
-fn check_named_cluster(flags: &Record) -> Result<(), BadArgument> {
-    let is_empty = |value: &Value| *value == Value::Null || value.as_list().is_some_and(<[Value]>::is_empty);
-    let mut given: Vec<_> = CLUSTER_OPTIONS.into_iter().filter_map(|name| Some((name, flags.get(name)?))).collect();
-    let files = ["db", "replay"].into_iter().filter_map(|name| Some((name, flags.get(name)?)));
-    given.extend(files.filter(|(_, value)| !is_empty(value)));
-
-    match given.first() {
-        Some((name, _)) if given.iter().all(|(_, value)| is_empty(value)) => {
-            Err(BadArgument::invalid(name, "has no value", "name the cluster, or omit the option for the default one"))
-        }
-        _ => Ok(()),
-    }
-}
-
 /// Resolves the profiles that `--profiles` and `--label` select. The other flags apply to each.
 fn select_profiles(mut layers: SettingLayers<'_>, dirs: &CallerDirs) -> Result<Vec<SelectedProfile>> {
-    let [patterns, labels] =
-        ["profiles", "label"].map(|name| layers.flags.remove(name).filter(|value| *value != Value::Null));
+    let [patterns, labels] = ["profiles", "label"].map(|name| layers.flags.remove(name));
     let argument = if patterns.is_some() { "profiles" } else { "label" };
 
-    let is_set =
-        |name: &&str| layers.flags.get(name).is_some_and(|value| !matches!(value, Value::Null | Value::Bool(false)));
+    let is_set = |name: &&str| layers.flags.get(name).is_some_and(|value| *value != Value::Bool(false));
     if let Some(name) = SINGLE_SETTINGS.into_iter().find(is_set) {
         let problem = format!("cannot be combined with `--{}`", name.replace('_', "-"));
         return Err(BadArgument::invalid(argument, problem, "omit the options that select a single cluster").into());

@@ -13,7 +13,6 @@ use etcdsh_base::value::{Record, Value};
 use itertools::Itertools;
 
 use crate::call::context::CallContext;
-use crate::call::data_source::CLUSTER_OPTIONS;
 use crate::call::spec::{Capability, OperationEffect, OperationSpec, OperationTarget, PipedInput};
 use crate::file_source;
 
@@ -52,7 +51,7 @@ pub trait Operation: 'static {
     }
 
     /// Fails a call whose report must not pass for a success in a script.
-    fn check_report(_report: &Self::Report) -> Result<()> {
+    fn check_report(_ctx: &CallContext<'_>, _report: &Self::Report) -> Result<()> {
         Ok(())
     }
 }
@@ -112,14 +111,8 @@ const fn build_param_list<O: Operation>() -> ParamList {
 
 type RunFn = for<'c> fn(&'c CallContext<'_>, Record) -> Pin<Box<dyn Future<Output = Result<OperationOutput>> + 'c>>;
 
-/// The options that make a write conditional.
-const WRITE_CONDITIONS: [&str; 2] = ["mod_revision", "compare"];
-
-/// Returns whether null can be an error for a parameter. For the others, it is the same as no argument, except that
-/// piped input does not take its place.
-pub fn may_refuse_null(param: &Param) -> bool {
-    CLUSTER_OPTIONS.contains(&param.name) || WRITE_CONDITIONS.contains(&param.name)
-}
+/// The switch with which the caller says that a program only reads. The dry run of a script then runs it.
+pub const READ_ONLY: &str = "read_only";
 
 /// An operation without its Rust types, as the catalogue holds it.
 pub struct CatalogueEntry {
@@ -146,7 +139,7 @@ pub const fn make_entry<O: Operation>() -> CatalogueEntry {
 
     CatalogueEntry {
         spec: O::SPEC,
-        param_list: build_param_list::<O>(),
+        param_list: build_param_list::<O>().with_omitted_by_null(O::SPEC.omitted_by_null),
         shape: O::Report::SHAPE,
         condense: O::CONDENSE,
         find_capability: O::find_capability,
@@ -159,7 +152,7 @@ pub const fn make_entry<O: Operation>() -> CatalogueEntry {
                     ctx.show(screen);
                 }
                 let report = O::finish_report(report);
-                O::check_report(&report)?;
+                O::check_report(ctx, &report)?;
                 report.into_output()
             })
         },
@@ -199,6 +192,17 @@ impl CatalogueEntry {
     /// Returns true if the operation has a dry run.
     pub fn has_dry_run(&self) -> bool {
         self.has_param(DRY_RUN)
+    }
+
+    /// Returns true if the dry run of a script makes this call a dry run too.
+    pub fn is_held_back(&self, args: &Record) -> bool {
+        self.has_dry_run() && !self.is_switched_on(args, READ_ONLY)
+    }
+
+    /// Lists the columns of a report that only the real run would know.
+    pub fn list_unknown_columns(&self, report: &Value) -> &'static [&'static str] {
+        let is_null = |name: &&str| report.as_record().and_then(|fields| fields.get(name)) == Some(&Value::Null);
+        if self.spec.real_run_columns.iter().all(is_null) { self.spec.real_run_columns } else { &[] }
     }
 
     /// Returns true if the result has a column that says whether something is wrong.
@@ -261,18 +265,6 @@ impl CatalogueEntry {
 
     /// Completes the arguments and runs the operation.
     pub async fn run(&self, ctx: &CallContext<'_>, given: Record) -> Result<OperationOutput> {
-        // A key that was not found has no row and no revision, and omitting them would make the write unconditional.
-        for name in WRITE_CONDITIONS {
-            if ctx.resume_state().is_none()
-                && self.spec.capability == Capability::Write
-                && let Some(value) = given.get(name)
-                && value.as_list().unwrap_or(std::slice::from_ref(value)).contains(&Value::Null)
-            {
-                let help = "pass a mod_revision of 0 if the key must not exist, or omit the option to write without a condition";
-                return Err(BadArgument::invalid(name, "is null", help).into());
-            }
-        }
-
         let is_given = |name: &&str| given.get(name).is_some_and(|value| *value != Value::Null);
         ctx.given.get_or_init(|| self.all_params().map(|param| param.name).filter(is_given).collect());
         let needed = self.required_capability(ctx.caller_dirs(), &given);

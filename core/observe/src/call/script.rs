@@ -1,9 +1,12 @@
-//! What a script lends to its calls: the state of its dry run, and the programs of a test.
+//! What a script lends to its calls: the state of its dry run, the list of its runs, and the programs of a test.
 
 use std::any::Any;
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use etcdsh_base::member::Member;
 use etcdsh_base::value::Record;
 use etcdsh_client::profile::{HostsConfig, Profile};
 use etcdsh_host::tls_files::{FileContent, FileWrite};
@@ -57,6 +60,40 @@ impl PredictionUse<'_> {
         if let Some(hosts) = self.script.hosts.lock().get(&profile.display_name()) {
             profile.hosts.clone_from(hosts);
         }
+    }
+}
+
+/// The runs that the calls of one script or block have started.
+#[derive(Default)]
+pub struct ScriptRuns {
+    started: Mutex<Vec<StartedRun>>,
+    /// The number of runs that the user has been told of.
+    listed: AtomicUsize,
+}
+
+/// A run, with the names that its journal lacks.
+#[derive(Debug, Clone)]
+pub struct StartedRun {
+    pub journal: PathBuf,
+    /// The name of its cluster in messages.
+    pub cluster: String,
+    pub has_hosts: bool,
+    /// The members before the run, unless it leaves them alone.
+    pub members: Vec<Member>,
+    /// The planned steps in words.
+    pub titles: Vec<String>,
+}
+
+impl ScriptRuns {
+    pub fn add_run(&self, run: StartedRun) {
+        self.started.lock().push(run);
+    }
+
+    /// Returns all runs, and the number of those that an earlier call has returned.
+    pub fn take_for_listing(&self) -> (Vec<StartedRun>, usize) {
+        let started = self.started.lock().clone();
+        let listed = self.listed.swap(started.len(), Ordering::Relaxed);
+        (started, listed)
     }
 }
 

@@ -55,6 +55,10 @@ pub struct OperationSpec {
     pub raw_column: Option<&'static str>,
     /// What it takes from a pipeline. A target with a file also takes the bytes of one.
     pub input: Option<PipedInput>,
+    /// The parameters for which null means "omitted", besides those that all calls declare.
+    pub omitted_by_null: &'static [&'static str],
+    /// The columns that only a real run knows. They are null in a dry run, and a script fails if it reads one.
+    pub real_run_columns: &'static [&'static str],
 }
 
 /// Whether an operation looks for the etcd of this host. That applies only to a call that needs a data source.

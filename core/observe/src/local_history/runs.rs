@@ -142,7 +142,7 @@ struct PlanLine {
 
 impl RunRecord {
     /// Reads a journal. An incomplete last line, as after a crash, is ignored.
-    fn read_journal(path: &Path) -> Option<Self> {
+    pub fn read_journal(path: &Path) -> Option<Self> {
         // Opening a named pipe would block.
         if !path.is_file() {
             return None;

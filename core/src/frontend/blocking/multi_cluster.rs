@@ -20,6 +20,7 @@ use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::{ReadConsistency, read_remembered_members};
 use etcdsh_observe::call::data_source::{ClusterFailure, DataSource, SelectedProfile};
 use etcdsh_observe::call::operation::CatalogueEntry;
+use etcdsh_observe::call::script::{PredictionUse, ScriptPrediction, ScriptRuns};
 use etcdsh_observe::call::spec::{ClusterPace, MultiCluster, OperationEffect};
 use etcdsh_observe::unreachable_cluster::is_no_response;
 use parking_lot::{Condvar, Mutex};
@@ -53,6 +54,9 @@ struct SharedCall<'a> {
     dirs: &'a CallerDirs,
     cancel: &'a CancellationToken,
     predicts_result: bool,
+    /// True for a change that the real run of a script would make.
+    is_predicted_step: bool,
+    script_runs: Option<&'a ScriptRuns>,
     transfers: TransferQueue,
 }
 
@@ -92,6 +96,8 @@ pub(super) fn run_on_multiple_clusters(
         dirs,
         cancel,
         predicts_result: *predicts_result,
+        is_predicted_step: call.prediction.is_some_and(|usage| usage.is_step),
+        script_runs: call.script_runs,
         transfers: TransferQueue::default(),
     };
     let outcomes = match mode.pace {
@@ -112,7 +118,7 @@ pub(super) fn run_on_multiple_clusters(
         if is_misused {
             return Err(source);
         }
-        if mode.pace == ClusterPace::Sequential && !shared.is_dry_run() {
+        if mode.pace == ClusterPace::Sequential && !shared.is_preview() {
             let cluster = failed.name.clone();
             let summary = summarize_clusters(&results);
             let error = Error::from(ClustersStopped { operation: entry.spec.name, cluster, summary, source });
@@ -134,8 +140,8 @@ fn rejects_argument(error: &Error, args: &Record) -> bool {
 }
 
 impl SharedCall<'_> {
-    fn is_dry_run(&self) -> bool {
-        self.args.get(DRY_RUN) == Some(&Value::Bool(true))
+    fn is_preview(&self) -> bool {
+        self.entry.is_switched_on(self.args, DRY_RUN) && !self.is_predicted_step
     }
 
     fn run_in_turn(&self, selected: &[SelectedProfile], events: &dyn Fn(&OperationEvent)) -> Vec<ClusterOutcome> {
@@ -148,7 +154,7 @@ impl SharedCall<'_> {
             }
 
             let (result, error) = self.run_one(target, events);
-            has_ended = !self.is_dry_run() && result.state > ClusterState::Warning;
+            has_ended = !self.is_preview() && result.state > ClusterState::Warning;
             outcomes.push((result, error));
         }
         outcomes
@@ -260,6 +266,8 @@ impl SharedCall<'_> {
             }
         }
 
+        // Two of the clusters may have the same ID, so none gets the prediction of the script.
+        let prediction = PredictionUse { script: &ScriptPrediction::default(), is_step: true };
         let is_unreachable = Cell::new(false);
         let call = OperationCall {
             source: Some(DataSource::Cluster(profile.clone())),
@@ -273,6 +281,8 @@ impl SharedCall<'_> {
             },
             cancel: self.cancel.clone(),
             predicts_result: self.predicts_result,
+            prediction: self.is_predicted_step.then_some(prediction),
+            script_runs: self.script_runs,
             ..OperationCall::new(self.entry, args, self.dirs)
         };
 

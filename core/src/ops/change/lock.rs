@@ -21,7 +21,7 @@ args! {
     ) {
         /// Time limit for getting the lock.
         wait: ElapsedTime = "1min",
-        /// Take no lock. The command does not run either, except in the dry run of a Rhai script.
+        /// Take no lock. The command does not run either, except in the dry run of a script.
         dry_run: bool,
     }
 }

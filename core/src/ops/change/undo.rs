@@ -111,8 +111,8 @@ impl Operation for ChangeUndo {
         report.join_summary()
     }
 
-    fn check_report(report: &ChangeReport) -> Result<()> {
-        report.check_complete()
+    fn check_report(ctx: &CallContext<'_>, report: &ChangeReport) -> Result<()> {
+        report.check_complete(ctx)
     }
 }
 

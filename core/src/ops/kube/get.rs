@@ -88,6 +88,7 @@ impl Operation for KubeGet {
                 db = "backup.db"
             ),
         ],
+        omitted_by_null: &["namespace"],
         ..READS
     };
     type Args = Args;

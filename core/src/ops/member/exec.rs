@@ -63,6 +63,8 @@ args! {
         file: Option<PathBuf>,
         /// Return the result even if the exit code is not 0.
         no_check: bool,
+        /// The program only reads, so it also runs in the dry run of a script.
+        read_only: bool,
         /// Time limit for the program; by default there is none.
         wait: Option<ElapsedTime>,
         /// Show the command without running it.
@@ -75,18 +77,18 @@ record! {
     pub struct ExecReport {
         /// The member's name.
         member: String,
-        /// The exit code; 0 for a dry run.
-        status: i64,
-        /// True if the exit code is 0.
-        success: bool,
-        /// The standard output; bytes if it is not UTF-8.
-        stdout: OutputBytes,
-        /// The error output.
-        stderr: String,
+        /// The exit code; null for a dry run.
+        status: Option<i64>,
+        /// True if the exit code is 0; null for a dry run.
+        success: Option<bool>,
+        /// The standard output, or bytes if it is not UTF-8; null for a dry run.
+        stdout: Option<OutputBytes>,
+        /// The error output; null for a dry run.
+        stderr: Option<String>,
         /// Summary of the result.
         #[role(Detail)]
         summary: String,
-        /// True if the program has run, whatever it did; false for a dry run.
+        /// True if the program has run, whatever it did; false for a dry run, and with `--read-only`.
         #[role(Detail)]
         changed: bool,
         /// True if this is a dry run that has found something to change.
@@ -102,17 +104,19 @@ record! {
 }
 
 impl ExecReport {
-    fn new(member: String, status: i64, stdout: Vec<u8>, stderr: String) -> Self {
-        let success = status == 0;
+    /// Returns the report of a program, which has no output in a dry run.
+    fn new(member: String, output: Option<(i64, Vec<u8>, String)>) -> Self {
+        let status = output.as_ref().map(|(status, ..)| *status);
+        let (stdout, stderr) = output.map(|(_, stdout, stderr)| (OutputBytes(stdout), stderr)).unzip();
         ExecReport {
             member,
             status,
-            success,
-            stdout: OutputBytes(stdout),
+            success: status.map(|status| status == 0),
+            stdout,
             stderr,
             summary: String::new(),
-            changed: true,
-            would_change: false,
+            changed: status.is_some(),
+            would_change: status.is_none(),
             ok: true,
             change_id: None,
         }
@@ -136,6 +140,7 @@ impl Operation for MemberExec {
         input: Some(PipedInput::Stream),
         value_names: &[("value", "TEXT")],
         raw_column: Some("stdout"),
+        real_run_columns: &["status", "success", "stdout", "stderr"],
         examples: &[
             example!("Show the free disk space", member = "infra2", words = &["df", "-h"]),
             example!("Copy a file to the host", member = "infra2", words = &["tee", "notes.txt"], file = "notes.txt"),
@@ -143,7 +148,8 @@ impl Operation for MemberExec {
                 "Ask whether the host needs a reboot",
                 member = "infra2",
                 words = &["test", "-e", "/run/reboot-required"],
-                no_check = true
+                no_check = true,
+                read_only = true
             ),
         ],
         ..changes(Capability::Exec)
@@ -171,7 +177,7 @@ impl Operation for MemberExec {
                 call.insert("words", Value::List(words.into_iter().map(Value::Text).collect()));
 
                 let AssumedOutput { status, stdout, stderr } = programs.simulate_program(&Self::SPEC, &call);
-                ExecReport::new(name, status, stdout.into_bytes(), stderr)
+                ExecReport::new(name, Some((status, stdout.into_bytes(), stderr)))
             }
             _ => {
                 let input = open_input(ctx, &args)?;
@@ -180,24 +186,25 @@ impl Operation for MemberExec {
             }
         };
 
-        report.summary = if args.dry_run {
-            format!("Dry run: {place} would run: {command}")
-        } else {
-            format!("Exit code {} on {place}: {command}", report.status)
+        report.changed &= !args.read_only;
+        report.summary = match report.status {
+            Some(status) => format!("Exit code {status} on {place}: {command}"),
+            None => format!("Dry run: {place} would run: {command}"),
         };
 
-        if !report.success && !args.no_check {
+        if let Some(status) = report.status.filter(|status| *status != 0 && !args.no_check) {
             // Only text can be masked.
-            report.stdout = OutputBytes(report.stdout.to_text().as_bytes().to_vec());
-            return Err(HostProgramFailed { command, member: escape_word(&report.member), report }.into());
+            report.stdout = report.stdout.map(|stdout| OutputBytes(stdout.to_text().as_bytes().to_vec()));
+            return Err(HostProgramFailed { command, member: escape_word(&report.member), status, report }.into());
         }
         Ok(report)
     }
 
     fn build_screen(report: &ExecReport, _cluster: &str) -> Option<ResultScreen> {
-        let bytes = &report.stdout.0;
+        let bytes = report.stdout.as_ref().map_or(&[][..], |stdout| &stdout.0);
+        let stderr = report.stderr.as_deref().unwrap_or_default();
         let notice = format!("({} bytes that are not text; -o raw prints them)", bytes.len());
-        let output = str::from_utf8(bytes).unwrap_or(&notice).lines().chain(report.stderr.lines()).join("\n");
+        let output = str::from_utf8(bytes).unwrap_or(&notice).lines().chain(stderr.lines()).join("\n");
         Some(ResultScreen::new(&report.summary).with_part(ScreenPart::Verbatim(output)))
     }
 }
@@ -280,9 +287,9 @@ async fn run_program(
     let options = ChangeOptions { dry_run, allow: Vec::new(), wait: ElapsedTime(0), yes: false };
     let run = run_on_hosts(ctx, plan, view, &options, None).await?;
 
-    let output = output.get().cloned().unwrap_or_default();
-    let report = ExecReport::new(member, output.code.into(), output.stdout, output.stderr);
-    Ok(ExecReport { changed: run.changed, would_change: run.would_change, change_id: run.change_id, ..report })
+    let output = run.executed.then(|| output.get().cloned().unwrap_or_default());
+    let report = ExecReport::new(member, output.map(|output| (output.code.into(), output.stdout, output.stderr)));
+    Ok(ExecReport { change_id: run.change_id, ..report })
 }
 
 /// Returns the name of the member, and the cluster as far as the journal needs it.
@@ -301,23 +308,24 @@ async fn find_target(ctx: &CallContext<'_>, wanted: &MemberRef) -> Result<(Strin
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("on the host of {member}, {command} failed with exit code {}{}", report.status, self.quote_output())]
+#[error("on the host of {member}, {command} failed with exit code {status}{}", self.quote_output())]
 #[info(code = "command_failed", member, report = to_value(report).ok().map(|value| mask_value("", value)))]
 #[help(
-    if report.status == NOT_FOUND,
+    if *status == NOT_FOUND,
     "install the program, and pass each argument as a word of its own; a line for a shell needs sh -c"
 )]
 #[help("with `--no-check`, the result has the exit code and the whole output")]
 struct HostProgramFailed {
     command: String,
     member: String,
+    status: i64,
     report: ExecReport,
 }
 
 impl HostProgramFailed {
     fn quote_output(&self) -> String {
-        let stdout = self.report.stdout.to_text();
-        let outputs = [self.report.stderr.trim(), stdout.trim()];
+        let stdout = self.report.stdout.as_ref().map(OutputBytes::to_text).unwrap_or_default();
+        let outputs = [self.report.stderr.as_deref().unwrap_or_default().trim(), stdout.trim()];
         let Some(output) = outputs.into_iter().find(|output| !output.is_empty()) else { return String::new() };
 
         format!(": {}", to_prose(&escape_text(quote_output_end(output))))

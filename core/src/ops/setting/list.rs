@@ -80,6 +80,7 @@ impl Operation for SettingList {
             example!("Show what differs, and what waits for a restart"),
             example!("Show the settings of compaction, and where they are defined", pattern = "auto-compaction"),
         ],
+        omitted_by_null: &["pattern"],
         ..READS
     };
     type Args = Args;

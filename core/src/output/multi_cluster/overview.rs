@@ -4,6 +4,8 @@
 use etcdsh_base::args::{Column, ColumnRole, Kind};
 use etcdsh_base::report::{ReportShape, Row};
 use etcdsh_base::result_level::ResultLevel;
+use etcdsh_base::screen::format_count;
+use etcdsh_base::units::escape_word;
 use etcdsh_base::value::{Record, Value, to_value};
 use etcdsh_observe::call::operation::CatalogueEntry;
 use itertools::Itertools;
@@ -82,17 +84,48 @@ pub fn build_overview(entry: &CatalogueEntry, table: &Value) -> (Value, &'static
     let condense = |result: ClusterResult| ClusterResult { value: (entry.condense)(result.value), ..result };
     let results: Vec<_> = split_clusters(entry, table).into_iter().map(condense).collect();
 
-    // The rows of `health` and `doctor` are their findings.
-    let has_only_findings = matches!(entry.shape, ReportShape::Table(columns) if has_verdict(columns));
-    let findings = results.iter().flat_map(|result| list_findings(entry, result, has_only_findings));
+    let findings = results.iter().flat_map(|result| list_findings(entry, result));
     let head = OverviewHead { summary: summarize_clusters(&results), findings: join_findings(findings) };
     let mut overview = to_value(&head).unwrap_or_default();
 
-    if !has_only_findings && let Some(record) = overview.as_record_mut() {
+    if !has_only_findings(entry)
+        && let Some(record) = overview.as_record_mut()
+    {
         record.insert("results", Value::List(results.iter().flat_map(list_results).collect()));
         return (overview, build_columns_with_results(entry));
     }
     (overview, OverviewHead::COLUMNS)
+}
+
+/// The rows of `health` and `doctor` are their findings.
+fn has_only_findings(entry: &CatalogueEntry) -> bool {
+    matches!(entry.shape, ReportShape::Table(columns) if has_verdict(columns))
+}
+
+/// Names each cluster of a table that has failed, or whose result has at least this level, with the cause.
+pub(crate) fn describe_problems(entry: &CatalogueEntry, table: &Value, lowest: ResultLevel) -> String {
+    let results = split_clusters(entry, table);
+    let has_problem = |result: &&ClusterResult| {
+        result.failure.is_some() || ResultLevel::of_result(entry.shape.columns(), &result.value) >= Some(lowest)
+    };
+
+    let describe = |result: &ClusterResult| format!("{}: {}", escape_word(&result.name), find_cause(entry, result));
+    let problems: Vec<_> = results.iter().filter(has_problem).map(describe).collect();
+    let clusters = format_count(results.len(), "cluster");
+    format!("{} has a problem on {} of {clusters}. {}", entry.spec.name, problems.len(), problems.join(". "))
+}
+
+/// Returns the most severe finding of a cluster, or else what its result says of itself.
+fn find_cause(entry: &CatalogueEntry, result: &ClusterResult) -> String {
+    let findings = list_findings(entry, result).into_iter().filter(|finding| finding.state <= FindingState::Warning);
+    let worst = findings.min_by_key(|finding| finding.state).and_then(|finding| {
+        let member = finding.member.map(|member| format!("{member}: ")).unwrap_or_default();
+        Some(member + finding.message.or(finding.code.as_deref())?)
+    });
+
+    let read_own = |name| Some(find_cell(list_rows(&result.value).next()?, name)?.as_text()?.to_owned());
+    let cause = worst.or_else(|| ["error", "reason", "summary", "verdict"].into_iter().find_map(read_own));
+    cause.as_deref().unwrap_or(result.state.word()).trim_end_matches('.').replace('\n', "; ")
 }
 
 fn build_columns_with_results(entry: &CatalogueEntry) -> &'static [Column] {
@@ -126,11 +159,8 @@ fn list_results(result: &ClusterResult) -> Vec<Value> {
     rows.into_iter().map(Value::Record).collect()
 }
 
-fn list_findings<'r>(
-    entry: &CatalogueEntry,
-    result: &'r ClusterResult,
-    has_only_findings: bool,
-) -> Vec<SingleFinding<'r>> {
+fn list_findings<'r>(entry: &CatalogueEntry, result: &'r ClusterResult) -> Vec<SingleFinding<'r>> {
+    let has_only_findings = has_only_findings(entry);
     let columns = entry.shape.columns();
     let mut findings = Vec::new();
     if has_only_findings {

@@ -94,8 +94,12 @@ fn build_list(item: impl Into<Value>) -> Value {
 
 /// The new member is a learner at first. Beside another one, it needs a higher `--max-learners`, which servers do not
 /// report.
-fn allow_learners() -> (&'static str, Value) {
+pub(super) fn allow_learners() -> (&'static str, Value) {
     ("allow", build_list(RefusalCode::ServerWouldRefuse.word()))
+}
+
+fn allow_shrinking() -> (&'static str, Value) {
+    ("allow", build_list(RefusalCode::MemberHealthy.word()))
 }
 
 fn stop_infra2(cluster: &mut ModelCluster) {
@@ -273,7 +277,9 @@ pub(super) const JOIN_LIKE: CrashCase = CrashCase {
 
 pub(super) const RETIRE: CrashCase = CrashCase {
     access: ModelHostAccess::Drivers,
-    ..build_case::<MemberRemove>(|| build_args([("member", Value::from("infra2")), ("retire", Value::Bool(true))]))
+    ..build_case::<MemberRemove>(|| {
+        build_args([("member", Value::from("infra2")), ("retire", Value::Bool(true)), allow_shrinking()])
+    })
 };
 
 pub(super) const MOVE_AND_RETIRE: CrashCase = CrashCase {
@@ -293,7 +299,7 @@ pub(super) const PROMOTE: CrashCase = CrashCase {
 
 pub(super) const REMOVE: CrashCase = CrashCase {
     refused: &["member_not_found"],
-    ..build_case::<MemberRemove>(|| build_args([("member", Value::from("infra2"))]))
+    ..build_case::<MemberRemove>(|| build_args([("member", Value::from("infra2")), allow_shrinking()]))
 };
 
 /// A removed member has no name, so a run without the journal finds the alarm by the ID.

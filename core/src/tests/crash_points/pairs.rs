@@ -166,7 +166,9 @@ fn crashed_change_ends_with_the_intended_voters(#[case] change: CrashCase, #[val
     let mut cluster = ModelCluster::new(ClusterShape { voters, learner: false, leader: 1 }, change.access);
     (change.prepare)(&mut cluster);
     let mut args = (change.args)();
-    args.remove("allow");
+    if args.get("allow") == Some(&cases::allow_learners().1) {
+        args.remove("allow");
+    }
     let whole = ModelRun::execute(&change, CrashPoint::new(cluster), args, None, &dirs).unwrap();
 
     let stride = if std::env::var_os("ETCDSH_FULL_TEST").is_some() { 1 } else { SAMPLE_STRIDE };

@@ -8,7 +8,7 @@ use etcdsh_core::frontend::blocking::refuse_multiple_clusters;
 use etcdsh_core::frontend::fail_on::list_script_params;
 use etcdsh_core::member::MemberRef;
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::spec::{Capability, OperationTarget};
+use etcdsh_core::spec::OperationTarget;
 use etcdsh_core::value::{Record, Value};
 use rhai::{Expr, Position};
 
@@ -16,9 +16,9 @@ use super::calls::CallSite;
 use super::flow::{FlowChecker, TypedExpr};
 use super::types::{BOOLEAN, INTEGER, MapType, ScriptType, TextType};
 use crate::render::rhai_syntax::WITH_SETTINGS;
+use crate::script::capabilities::{MissingCapability, NeededAccess};
 use crate::script::functions::{connect_settings, find_parameters, parse_exit_code};
-use crate::script::operations::check_allowed;
-use crate::script::options::check_declaration;
+use crate::script::options::{check_declaration, suggest_optional};
 use crate::script::patterns::compile_pattern;
 use crate::script::quantities::NumberUnit;
 use crate::script::script_io::{WEBHOOK, find_io_function};
@@ -64,6 +64,16 @@ impl<'a> FlowChecker<'a> {
             }
         }
 
+        let mut switches = Record::new();
+        for switch in given.iter().filter(|argument| argument.value == ScriptType::Bool(Some(true))) {
+            switches.insert(switch.name.clone(), true);
+        }
+
+        let was_conditional = self.is_conditional;
+        // A preview calls no closure, and the capability of an undo depends on a run that is not known yet.
+        self.is_conditional |=
+            is_dry_run(&given) || entry.all_params().any(|param| matches!(param.kind, Kind::Run { .. }));
+
         for (name, columns) in CLOSURE_RECORDS {
             if let Some(closure) = given.iter().find(|argument| argument.name == *name) {
                 let record = ScriptType::from_kind(Kind::Record(columns), site.name);
@@ -73,17 +83,13 @@ impl<'a> FlowChecker<'a> {
             }
         }
 
-        if !(entry.has_dry_run() && is_dry_run(&given)) {
-            self.inspect_capability(entry.spec.capability, site);
+        let dirs = &self.interpreter.session.setup.dirs;
+        for needed in
+            [entry.required_capability(dirs, &switches)].into_iter().chain(entry.extra_capability(dirs, &switches))
+        {
+            self.inspect_access(NeededAccess::Capability(needed), site);
         }
-
-        let mut switches = etcdsh_core::value::Record::new();
-        for switch in given.iter().filter(|argument| argument.value == ScriptType::Bool(Some(true))) {
-            switches.insert(switch.name.clone(), true);
-        }
-        if let Some(extra) = entry.extra_capability(&self.interpreter.session.setup.dirs, &switches) {
-            self.inspect_capability(extra, site);
-        }
+        self.is_conditional = was_conditional;
     }
 
     /// Checks a call of a function of etcdsh that is not an operation. Other calls are ignored.
@@ -148,46 +154,26 @@ impl<'a> FlowChecker<'a> {
             if function == WEBHOOK {
                 self.inspect_webhook(site);
             } else {
-                self.inspect_capability(io_function.capability, site);
+                self.inspect_access(NeededAccess::Capability(io_function.capability), site);
             }
         }
     }
 
-    fn inspect_capability(&mut self, capability: Capability, site: &CallSite<'a>) {
+    fn inspect_access(&mut self, needed: NeededAccess<'_>, site: &CallSite<'a>) {
         if self.is_running
-            && let Err(error) = check_allowed(&self.interpreter.session, capability, site.name)
+            && let Some(word) = self.interpreter.session.setup.capabilities.find_missing(needed)
         {
-            self.report_error(error, site.pos);
+            let missing =
+                MissingCapability { function: site.name.to_owned(), word, is_conditional: self.is_conditional };
+            self.report_missing(missing, site.pos);
         }
     }
 
     fn inspect_webhook(&mut self, site: &CallSite<'a>) {
-        let capabilities = &self.interpreter.session.setup.capabilities;
         let url = site.args.first().and_then(|url| url.value.as_literal()).filter(|url| !url.is_empty());
-        let url = match url.map(WebhookUrl::parse).transpose() {
-            Ok(url) => url,
-            Err(bad) => return self.report_error(bad, site.pos),
-        };
-        if !self.is_running {
-            return;
-        }
-
-        match url {
-            Some(url) => {
-                if let Err(error) = capabilities.check_webhook(&url) {
-                    self.report_error(error, site.pos);
-                }
-            }
-            None if capabilities.has_webhooks() => {}
-            None => {
-                let help = "run the script with --allow webhook=HOST".to_owned();
-                self.report(
-                    ErrorCode::NOT_ALLOWED,
-                    "this script is not allowed to use webhook".to_owned(),
-                    Some(help),
-                    site.pos,
-                );
-            }
+        match url.map(WebhookUrl::parse).transpose() {
+            Ok(url) => self.inspect_access(NeededAccess::Webhook(url.as_ref()), site),
+            Err(bad) => self.report_error(bad, site.pos),
         }
     }
 
@@ -341,7 +327,10 @@ fn is_dry_run(given: &[NamedArgument<'_>]) -> bool {
 
 fn check_argument(params: ParamList, argument: &NamedArgument<'_>) -> Result<(), BadArgument> {
     let name = argument.name.as_str();
-    let check = |value: Value| params.check_arg(name, Some(value));
+    let check = |value: Value| {
+        params.remove_nulls(&mut Record::from_iter([(name.to_owned(), value.clone())]), suggest_optional)?;
+        params.check_arg(name, Some(value))
+    };
     params.check_arg(name, None)?;
 
     if let Some(written) = argument.expr.and_then(|expr| expr.get_literal_value(None)) {

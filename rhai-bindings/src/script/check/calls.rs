@@ -131,6 +131,9 @@ impl<'a> FlowChecker<'a> {
             return (closure.derive_unknown(), None);
         };
 
+        if self.is_running && !self.is_conditional {
+            self.always_called.insert(function);
+        }
         for (index, value) in args.iter().take(params).enumerate() {
             self.store(ValueSlot::Parameter(function, index), value);
         }
@@ -357,6 +360,7 @@ impl<'a> FlowChecker<'a> {
             ("parse_duration", _) => Some((ScriptType::Int(None, Some(NumberUnit::Nanoseconds)), None)),
             ("defer", [closure]) => {
                 self.inspect_closure(closure, 0..=0, site);
+                self.call_closure(closure, &[], None);
                 None
             }
             ("regex_find_all", _) => Some((ScriptType::list_of(TEXT), None)),

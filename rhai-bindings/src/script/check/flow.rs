@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use etcdsh_core::codes::ErrorCode;
+use etcdsh_core::codes::{self, ErrorCode};
 use etcdsh_core::data_source::selects_multiple_clusters;
 use etcdsh_core::error::{CallInterrupted, Error, find_similar_name};
 use etcdsh_core::units::escape_word;
@@ -15,6 +15,7 @@ use super::script::{ParsedScript, ScriptFunction};
 use super::traps::{TrapState, is_dry_run_exit, mentions_dry_run};
 use super::types::{BOOLEAN, ClosureType, FieldOrigin, FieldType, INTEGER, MapType, ScriptType, TEXT, TextType};
 use crate::render::rhai_syntax::translate_text;
+use crate::script::capabilities::MissingCapability;
 use crate::script::engine::Interpreter;
 use crate::script::error::describe_error;
 use crate::script::predefined::PREDEFINED_VARIABLES;
@@ -87,6 +88,10 @@ pub(super) struct FlowChecker<'a> {
     /// False in a function that a run of the checked script never calls.
     pub(super) is_running: bool,
     pub(super) called: HashSet<usize>,
+    /// True in code that a run reaches only under a condition, or after an error.
+    pub(super) is_conditional: bool,
+    /// The functions and closures that a run calls without any condition.
+    pub(super) always_called: HashSet<usize>,
     slots: HashMap<ValueSlot, ScriptType>,
     scope: VariableScope<'a>,
     /// The function or closure that is being walked.
@@ -110,6 +115,8 @@ pub(super) fn find_mistakes(interpreter: &Interpreter, scripts: &[ParsedScript])
         script_index: 0,
         is_running: true,
         called: HashSet::new(),
+        is_conditional: false,
+        always_called: HashSet::new(),
         slots: HashMap::new(),
         scope: VariableScope::default(),
         function: None,
@@ -135,20 +142,30 @@ pub(super) fn find_mistakes(interpreter: &Interpreter, scripts: &[ParsedScript])
 /// Findings.
 impl FlowChecker<'_> {
     pub(super) fn report(&mut self, code: ErrorCode, problem: String, help: Option<String>, pos: Position) {
-        self.findings.push(ScriptFinding { source: self.script.source.clone(), code: code.word, problem, help, pos });
+        self.add_finding(code.word, problem, help, pos);
     }
 
     pub(super) fn report_error(&mut self, error: impl Into<Error>, pos: Position) {
         let error = error.into();
         let help = error.help().map(|help| translate_text(&help));
-        let problem = translate_text(&error.to_string());
-        self.findings.push(ScriptFinding {
-            source: self.script.source.clone(),
-            code: error.code(),
-            problem,
-            help,
-            pos,
-        });
+        self.add_finding(error.code(), translate_text(&error.to_string()), help, pos);
+    }
+
+    pub(super) fn report_missing(&mut self, missing: MissingCapability, pos: Position) {
+        let help = self.interpreter.session.setup.capabilities.suggest_allowing([missing.word.as_str()]);
+        let finding = self.add_finding(codes::NOT_ALLOWED, missing.describe(), Some(help), pos);
+        finding.missing = Some(missing);
+    }
+
+    fn add_finding(
+        &mut self,
+        code: &'static str,
+        problem: String,
+        help: Option<String>,
+        pos: Position,
+    ) -> &mut ScriptFinding {
+        let source = self.script.source.clone();
+        self.findings.push_mut(ScriptFinding { source, code, problem, help, pos, missing: None })
     }
 
     /// Reports a value whose type is certain, and not the expected one.
@@ -219,9 +236,9 @@ impl<'a> FlowChecker<'a> {
         }
     }
 
-    /// Counts the functions that a run is known to reach, plus those that a dry run reaches.
+    /// Counts the functions that a run may reach, those that it always reaches, and those that a dry run reaches.
     fn count_reached_functions(&self) -> usize {
-        self.called.len() + self.traps.unguarded.len()
+        self.called.len() + self.always_called.len() + self.traps.unguarded.len()
     }
 
     /// Walks the top level of a script, and then its functions.
@@ -344,7 +361,9 @@ impl<'a> FlowChecker<'a> {
         self.slots.entry(ValueSlot::This(id)).or_default();
 
         let outer = self.function.replace(id);
+        let was_conditional = std::mem::replace(&mut self.is_conditional, !self.always_called.contains(&id));
         let result = self.walk_block(&function.body);
+        self.is_conditional = was_conditional;
         self.store(ValueSlot::Result(id), &result);
         for (index, name) in params.iter().enumerate() {
             self.inspect_copy(name, ValueSlot::Parameter(id, index));
@@ -458,12 +477,30 @@ impl<'a> FlowChecker<'a> {
         ScriptType::Nothing(None)
     }
 
+    /// Walks code that a run may skip.
+    pub(super) fn walk_conditionally<T>(&mut self, walk: impl FnOnce(&mut Self) -> T) -> T {
+        let was_conditional = std::mem::replace(&mut self.is_conditional, true);
+        let result = walk(self);
+        self.is_conditional = was_conditional;
+        result
+    }
+
+    /// Walks the operands of `&&`, `||` or `??`, of which a run evaluates only the first for certain.
+    fn walk_operands<T>(&mut self, operands: &'a [Expr], walk: fn(&mut Self, &'a Expr) -> T) -> Vec<T> {
+        let mut operands = operands.iter();
+        let mut results = Vec::from_iter(operands.next().map(|first| walk(self, first)));
+        self.walk_conditionally(|checker| results.extend(operands.map(|later| walk(checker, later))));
+        results
+    }
+
     fn walk_if(&mut self, flow: &'a FlowControl) -> ScriptType {
         self.walk_condition(&flow.expr);
 
         let was_guarded = self.traps.is_guarded;
         self.traps.is_guarded |= mentions_dry_run(&flow.expr);
-        let result = self.walk_block(flow.body.statements()).join(&self.walk_block(flow.branch.statements()));
+        let result = self.walk_conditionally(|checker| {
+            checker.walk_block(flow.body.statements()).join(&checker.walk_block(flow.branch.statements()))
+        });
         self.traps.is_guarded = was_guarded;
         result
     }
@@ -544,7 +581,7 @@ impl<'a> FlowChecker<'a> {
             self.declare(&variable.1, address_of(&flow.expr), &self.describe_caught());
         }
 
-        let result = tried.join(&self.walk_block(flow.branch.statements()));
+        let result = tried.join(&self.walk_conditionally(|checker| checker.walk_block(flow.branch.statements())));
         self.scope.truncate(variables);
         result
     }
@@ -624,12 +661,10 @@ impl<'a> FlowChecker<'a> {
                 TEXT
             }
             Expr::And(conditions, _) | Expr::Or(conditions, _) => {
-                for condition in conditions.iter() {
-                    self.walk_condition(condition);
-                }
+                self.walk_operands(conditions, Self::walk_condition);
                 BOOLEAN
             }
-            Expr::Coalesce(values, _) => values.iter().map(|value| self.walk_expression(value)).collect(),
+            Expr::Coalesce(values, _) => self.walk_operands(values, Self::walk_expression).into_iter().collect(),
             _ => self.walk_closure(expr, 0).unwrap_or_else(|| {
                 expr.get_literal_value(None).map_or(ScriptType::Any, |value| ScriptType::from_value(&value))
             }),

@@ -315,10 +315,12 @@ impl<'a> FlowChecker<'a> {
         }
 
         let mut result = if cases.def_case.is_some() { ScriptType::Never } else { ScriptType::Nothing(None) };
-        for case in &cases.expressions {
-            self.walk_condition(&case.lhs);
-            result = result.join(&self.walk_expression(&case.rhs));
-        }
+        self.walk_conditionally(|checker| {
+            for case in &cases.expressions {
+                checker.walk_condition(&case.lhs);
+                result = result.join(&checker.walk_expression(&case.rhs));
+            }
+        });
         result
     }
 

@@ -8,14 +8,13 @@ use etcdsh_core::frontend::closure_scope::list_closure_variables;
 use etcdsh_core::profile::withhold_default_cluster;
 use etcdsh_core::program::VariableMap;
 use etcdsh_core::units::escape_word;
-use etcdsh_core::value::{Record, Value};
+use etcdsh_core::value::Record;
 use parking_lot::Mutex;
 
 use super::{Cluster, ClusterHandleState};
 use crate::script::session::ScriptSession;
 
-const CLUSTER_SETTINGS: [&str; 5] = ["profile", "profiles", "label", "endpoints", "discovery_srv"];
-const FILE_SETTINGS: [&str; 2] = ["db", "replay"];
+const SOURCE_SETTINGS: [&str; 7] = ["profile", "profiles", "label", "endpoints", "discovery_srv", "db", "replay"];
 
 /// The handle in `etcd`. The reference is weak, because a handle holds its session.
 #[derive(Default)]
@@ -69,11 +68,5 @@ pub(super) fn check_unchanged(before: &DataSource, after: &DataSource) -> Result
 }
 
 pub(super) fn names_source(settings: &Record) -> bool {
-    // A cluster without a value is an error, which the caller must get.
-    CLUSTER_SETTINGS.iter().any(|name| settings.get(name).is_some())
-        || FILE_SETTINGS.iter().filter_map(|name| settings.get(name)).any(is_set)
-}
-
-pub(super) fn is_set(value: &Value) -> bool {
-    *value != Value::Null && !value.as_list().is_some_and(<[Value]>::is_empty)
+    SOURCE_SETTINGS.iter().any(|name| settings.get(name).is_some())
 }

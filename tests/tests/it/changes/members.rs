@@ -336,7 +336,7 @@ fn check_member_removal(version: &str) {
 
     // Leadership is transferred before the leader is removed.
     let leader = if cluster.wait_for_leader() == leader { leader } else { other.clone() };
-    let removed = call(cluster, "member remove", json!({ "member": leader }));
+    let removed = call(cluster, "member remove", json!({ "member": leader, "allow": ["member_healthy"] }));
     assert_eq!(list_outcomes(&removed), [("move_leader", "done"), ("remove_member", "done")]);
     check_journal(&removed, &["plan", "intent", "outcome", "intent", "outcome", "end"]);
     let last = call(cluster, "member list", json!({}));

@@ -98,6 +98,8 @@ fn run_second_operator(cluster: &TestCluster) {
             let mut args = json!({ "member": cluster.wait_for_leader(), "wait": "3s", "allow": ["quorum_at_risk"] });
             if operation == "member update" {
                 args["peer_urls"] = peer_urls;
+            } else {
+                args["allow"] = json!(["quorum_at_risk", "member_healthy"]);
             }
             let error = caller.call(&profile, operation, args).unwrap_err();
             assert_eq!(error.code(), "change_under_way", "{operation}: {}", error_text(&error));

@@ -157,7 +157,7 @@ fn alarm_of_removed_member_is_reported() {
     cluster.call("alarm disarm", json!({ "member": old, "quota": "2GiB" })).unwrap();
     assert_eq!(cluster.call("quorum", json!({})).unwrap()["verdict"], "healthy");
     cluster.raise_alarm(AlarmType::Nospace, "infra3");
-    let report = cluster.call("member remove", json!({ "member": "infra3" })).unwrap();
+    let report = cluster.call("member remove", json!({ "member": "infra3", "allow": ["member_healthy"] })).unwrap();
     assert_eq!(get_column(&report["steps"], "step").last(), Some(&&json!("disarm_alarm")), "{report}");
     assert_eq!(cluster.call("quorum", json!({})).unwrap()["verdict"], "healthy");
 }

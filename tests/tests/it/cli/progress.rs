@@ -117,7 +117,7 @@ fn shell_shows_steps_as_progress_and_erases_it() {
     command.args(["--profile", "sandbox"]);
     let shell = TestTerminal::start(&command, 40, 120);
     shell.wait_for_text("sandbox>");
-    shell.type_in(&format!("etcd.member_remove(\"{leader}\").ok\r"));
+    shell.type_in(&format!("etcd.member_remove(\"{leader}\", #{{ allow: \"member_healthy\" }}).ok\r"));
     let screen = shell.wait_for_text("\ntrue");
     let written = shell.read_output();
     let at = |text: &str| written.find(text).unwrap_or_else(|| panic!("{text:?} is not shown: {written:?}"));

@@ -47,7 +47,7 @@ fn calls_that_need_permission(cluster: &TestCluster) -> Vec<(&'static str, Json)
         ("keys", json!({ "prefix": "app" })),
         ("snapshot save", json!({ "path": "denied.db" })),
         ("member add", json!({ "name": "infra9", "peer_urls": [cluster.find_free_peer_url()], "wait": "1s" })),
-        ("member remove", json!({ "member": cluster.list_followers()[0], "wait": "1s" })),
+        ("member remove", json!({ "member": cluster.list_followers()[0], "wait": "1s", "allow": ["member_healthy"] })),
         ("leader move", json!({ "wait": "1s" })),
     ]
 }

@@ -213,7 +213,8 @@ fn a_lost_leader_between_two_steps_stops_the_change() {
     let cluster = TestCluster::start("3.6", SandboxOptions::default());
     let leader = cluster.wait_for_leader();
     let profile = cluster.profile();
-    let plan = cluster.call("member remove", json!({"member": leader, "dry_run": true})).unwrap();
+    let plan =
+        cluster.call("member remove", json!({"member": leader, "dry_run": true, "allow": ["member_healthy"]})).unwrap();
     let next = plan["plan"][0]["target"].as_str().unwrap().split(' ').next().unwrap().to_owned();
     let pid = cluster.member(&next).to_row().unwrap().pid.unwrap();
     let pid = rustix::process::Pid::from_raw(pid.try_into().unwrap()).unwrap();
@@ -222,7 +223,7 @@ fn a_lost_leader_between_two_steps_stops_the_change() {
             rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
         }
     };
-    let args = json_to_record(json!({"member": leader, "wait": "3s"}));
+    let args = json_to_record(json!({"member": leader, "wait": "3s", "allow": ["member_healthy"]}));
     let error = cluster.caller.call_for_value_with_events(&profile, "member remove", args, &kill).unwrap_err();
     let report = etcdsh_tests::value_to_json(&error.partial_report().unwrap());
     let outcomes: Vec<_> = get_column(&report["steps"], "outcome");

@@ -126,6 +126,15 @@ fn check_backups(home: &TestHome) {
     let is_own =
         |row: &Value| row["path"].as_str().unwrap().contains(&format!("/{}/", row["cluster"].as_str().unwrap()));
     assert!(rows.len() == 3 && rows.iter().all(|row| is_own(row) && row["verified"] == true), "{rows:?}");
+
+    // A script tries all clusters, and then fails.
+    let script = r#"try { connect(#{ profiles: "prod-[1-3]" }).backup_run("more"); }
+        catch (error) { print(error.message); print(error.report.map(|row| row.cluster_state)); }"#;
+    let printed = run_words(home, &["eval", script]).1.stdout;
+    assert!(printed.contains("prod-2: ") && printed.contains(r#"["fine", "unreachable", "fine"]"#), "{printed}");
+    let error = home.catch_nu_error("etcd backup run more --profiles 'prod-[1-3]'");
+    assert_eq!(error.details["inner"][0]["code"], "etcd::unreachable", "{error:?}");
+    assert!(error.details["msg"].as_str().unwrap().contains("prod-2: "), "{error:?}");
 }
 
 /// Checks that monitoring systems learn of each cluster, and that `maintain` reports a problem once.
@@ -197,7 +206,7 @@ fn wrong_selections_are_refused_before_any_connection() {
     for (flags, script, expected) in [
         (&[][..], "connect(#{ profiles: \"all\" }).compact(#{ keep: 1 })", "works on one cluster at a time"),
         (&[], "etcd.health(#{ profiles: \"all\" })", "connect(#{ profiles:"),
-        (&[], "connect(#{ profiles: [] }).defrag()", "has no value"),
+        (&[], "connect(#{ profiles: [] }).defrag()", "profiles is empty"),
         (&["--replay", "three.json"], "connect(#{ label: \"env=prod\" }).health()", "not_recorded"),
     ] {
         let (code, output) = run_words(&home, &[&["eval", script], flags].concat());

@@ -172,8 +172,10 @@ fn front_ends_read_new_passwords() {
     };
     run_command(&mut etcdsh(&["user", "add", "piped"]), "piped-canary\n").unwrap();
     run_command(&mut etcdsh(&["eval", "etcd.user_add(\"script\")"]), "script-canary\n").unwrap();
-    let nu = cluster.run_nu("'nushell-canary' | etcd user add nushell --profile sandbox | get ok");
+    let nu = cluster.run_nu("'nushell-canary' | etcd user add nushell --stdin --profile sandbox | get ok");
     assert_eq!(nu.stdout.trim(), "true", "{nu:?}");
+    let looped = cluster.catch_nu_error("[alice] | each {|name| etcd user add $name --profile sandbox } | collect");
+    assert!(format!("{looped:?}").contains("password_missing"), "{looped:?}");
     // On a terminal it is entered twice, and never shown.
     let mut terminal = TestTerminal::start(&etcdsh(&["user", "add", "typed"]), 24, 100);
     terminal.wait_for_text("New password for user typed: ");

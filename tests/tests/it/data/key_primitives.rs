@@ -260,6 +260,29 @@ fn lost_lock_stops_the_command_and_its_children(#[values("cli", "rhai", "nu")] f
     assert!(!cluster.home().join("ended").exists(), "the job went on without its lock");
 }
 
+#[rstest]
+fn killed_holder_of_a_lock_ends_its_command(#[values("cli", "rhai", "nu")] front_end: &str) {
+    let cluster = TestCluster::start("3.6", with_tls(1));
+    cluster
+        .write_file("job", "(trap '' TERM; exec sleep 300 >/dev/null 2>&1) & echo $! > pid.new; mv pid.new pid; wait");
+
+    let mut holder = spawn(match front_end {
+        "cli" => command_for_sandbox(&cluster, &["lock", "/l", "sh", "job"]),
+        "rhai" => command_for_sandbox(&cluster, &["eval", r#"etcd.lock("/l", || run(["sh", "job"]))"#]),
+        _ => cluster.nu_command("nu_plugin_etcd", "etcd lock /l --profile sandbox { ^sh -c 'sleep 1; exec sh job' }"),
+    });
+    let child_pid = wait_until("the job runs", || {
+        std::fs::read_to_string(cluster.home().join("pid")).map_err(|error| error.to_string())
+    });
+
+    holder.kill().unwrap();
+    holder.wait().unwrap();
+    wait_until("the child of the job has ended", || {
+        let command_line = std::fs::read(format!("/proc/{}/cmdline", child_pid.trim())).unwrap_or_default();
+        command_line.is_empty().then_some(()).ok_or_else(String::new)
+    });
+}
+
 #[test]
 fn undo_of_a_stopped_import_leaves_the_keys_that_it_did_not_write() {
     let cluster = TestCluster::start("3.6", with_tls(1));

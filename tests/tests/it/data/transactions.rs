@@ -66,7 +66,7 @@ fn check_refusals(cluster: &TestCluster) {
     let many: Vec<_> = (0..11).map(|number| format!("/many/{number}")).collect();
     for (args, code) in [
         (json!({}), "invalid_argument"),
-        (json!({ "compare": null, "put": ["/a=1"] }), "invalid_argument"),
+        (json!({ "compare": [null], "put": ["/a=1"] }), "invalid_argument"),
         (json!({ "put": ["/a = 1"] }), "invalid_argument"),
         (json!({ "put": ["/a=1"], "delete": ["/a"] }), "invalid_argument"),
         (json!({ "put": ["/a=1"], "else_delete": ["/registry/pods/default/web"] }), "kubernetes_key"),
@@ -141,9 +141,10 @@ fn each_front_end_has_its_form_of_a_transaction() {
     assert_eq!(home.run_nu(pipeline).parse_json()["succeeded"], true);
     assert_eq!(read_all(&cluster), "/a x,y /b= 1 /c 4 /d 5");
 
-    let [alone, in_list] = [json!(null), json!([null])]
-        .map(|missing_row| cluster.call("txn", json!({ "compare": missing_row, "put": "/e=1" })).unwrap_err());
-    assert_eq!(in_list.to_single_line(), alone.to_single_line());
+    for missing_row in ["(etcd get -P sandbox /absent)", "[(etcd get -P sandbox /absent)]"] {
+        let error = home.catch_nu_error(&format!("etcd txn -P sandbox --compare {missing_row} --put /e=1"));
+        assert!(error.details["msg"].as_str().unwrap().contains("null"), "{error:?}");
+    }
 }
 
 #[test]

@@ -197,7 +197,7 @@ fn learners_and_peer_schemes_are_diagnosed_alike() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
         let cluster = TestCluster::start(setup.version, without_tls(3));
         assert_has(
-            &expect_exit(&cluster, "member remove infra1 --dry-run", 0)["summary"],
+            &expect_exit(&cluster, "member remove infra1 --allow member_healthy --dry-run", 0)["summary"],
             "2 voters and tolerate no failures",
         );
         let https = cluster.member("infra1").peer_url().replace("http:", "https:");

@@ -117,7 +117,7 @@ fn unset_variable_does_not_select_the_default_cluster() {
         [r#"connect(#{ profile: env("UNSET") }).put("/a", "1");"#, r#"connect(#{ endpoints: [] }).put("/a", "1");"#]
     {
         let output = ProgramOutput::run(&mut clusters.build_script(&[], script));
-        assert!(output.stderr.contains("has no value"), "{script}: {output:?}");
+        assert!(output.stderr.contains("invalid_argument"), "{script}: {output:?}");
     }
     assert!(clusters.paste("ETCDSH_PROFILE=$UNSET etcdsh put /a 1").stderr.contains("profile_required"));
     assert_eq!(clusters.count_default_requests(), before);

@@ -156,7 +156,7 @@ fn member_moves_and_its_old_host_is_retired() {
     machines.cut_power(2);
     expect_failure(machines, "member remove infra2 --retire", "process_unknown");
     carry_out(machines, "member remove infra2 --retire --allow process_unknown");
-    assert_eq!(carry_out(machines, "member remove infra3 --retire")["after"]["voters"], 1);
+    assert_eq!(carry_out(machines, "member remove infra3 --retire --allow member_healthy")["after"]["voters"], 1);
     assert_eq!(read_profile(machines).matches(":2379").count(), 1, "{}", read_profile(machines));
 }
 

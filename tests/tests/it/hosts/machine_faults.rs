@@ -228,7 +228,7 @@ fn members_that_do_not_run_are_explained() {
 fn advice_repairs_a_machine_that_bootstrapped_a_cluster_by_the_clock() {
     let machines = RealMachines::boot("3.5");
     machines.remove_initial_cluster();
-    machines.run_etcdsh("member remove infra3").parse_json();
+    machines.run_etcdsh("member remove infra3 --allow member_healthy").parse_json();
     machines.run_etcdsh("member add infra3 --peer-urls https://10.99.0.3:2380").parse_json();
     machines
         .run_shell(3, "systemctl stop etcd; rm -r /var/lib/etcd/member; systemctl reset-failed; systemctl start etcd");

@@ -24,6 +24,34 @@ fn run_twice(fleet: &HostedCluster, operation: &str, member: &Json) -> Json {
     first
 }
 
+#[test]
+fn start_command_gets_no_login() {
+    let fleet = HostedCluster::start("3.6", without_tls(1), HostKind::Script);
+    fleet.stop_by_hand("infra1");
+
+    let mut command = fleet.cluster.etcdsh_command();
+    command.args(["member", "start", "infra1", "--profile", "prod"]).env("ETCDCTL_PASSWORD", "secret-word");
+    let output = ProgramOutput::run(command.env("ETCDCTL_USER", "root"));
+
+    assert!(output.status.success(), "{output:?}");
+    let variables = std::fs::read(format!("/proc/{}/environ", fleet.process_id("infra1").unwrap())).unwrap();
+    let variables = String::from_utf8_lossy(&variables);
+    assert!(variables.contains("HOME=") && !variables.contains("secret-word"), "{variables}");
+}
+
+#[test]
+fn healthy_voter_of_three_is_removed_only_on_purpose() {
+    let cluster = TestCluster::start("3.6", without_tls(3));
+    let preview = |args| cluster.call("member remove", args).unwrap()["refusals"].take();
+
+    let refusals = preview(json!({ "member": "infra2", "dry_run": true }));
+    assert_eq!(get_column(&refusals, "code"), ["member_healthy"]);
+    assert_eq!(preview(json!({ "member": "infra2", "dry_run": true, "allow": ["member_healthy"] })), json!([]));
+
+    cluster.call("member stop", json!({ "member": "infra2" })).unwrap();
+    assert_eq!(preview(json!({ "member": "infra2", "dry_run": true })), json!([]));
+}
+
 #[rstest]
 #[case::unit(HostKind::Unit)]
 #[ignore = "slow"]

@@ -10,7 +10,7 @@ use super::machine_faults::{carry_out, find_by_code};
 #[test]
 fn rejoined_member_leaves_only_its_archive() {
     let fleet = HostedCluster::start("3.6", without_tls(3), HostKind::Unit);
-    fleet.call("member remove", json!({ "member": "infra3" })).unwrap();
+    fleet.call("member remove", json!({ "member": "infra3", "allow": ["member_healthy"] })).unwrap();
     fleet.stop_by_hand("infra3");
 
     let join = json!({ "name": "infra3", "start": true });

@@ -91,8 +91,8 @@ fn missing_key_returns_nothing() {
 #[test]
 fn change_reports_whether_it_was_executed() {
     let cluster = TestCluster::start("3.6", with_tls(3));
-    let script = "$env.ETCDSH_PROFILE = 'sandbox'; let dry = etcd member remove infra3 --dry-run; \
-                  let done = etcd member remove infra3; \
+    let script = "$env.ETCDSH_PROFILE = 'sandbox'; let dry = etcd member remove infra3 --allow member_healthy --dry-run; \
+                  let done = etcd member remove infra3 --allow member_healthy; \
                   {dry: ($dry | select executed ok), done: ($done | select executed ok), left: (etcd member list | get name | sort)} \
                   | to json --raw";
     let output = cluster.run_nu(script).parse_json();

@@ -1,6 +1,7 @@
-//! `etcd with`: one connection for a block, and its dry run.
+//! The blocks of `etcd with` and of the locks: their connection, their dry run, and their values.
 
 use etcdsh_tests::{TestCluster, find_program, without_tls};
+use rstest::rstest;
 use serde_json::json;
 
 /// Runs a block as a dry run on the sandbox, and returns its result.
@@ -19,7 +20,7 @@ fn steps_of_a_dry_run_see_those_before_them() {
     let grant = cluster.run_nu("etcd role grant root --access read --prefix / -P sandbox | get changed | to json");
     assert_eq!(grant.parse_json(), false);
 
-    let leave = "etcd member remove infra3; etcd member stop infra3; [(etcd member archive infra3).ok (etcd member list | length)]";
+    let leave = "etcd member stop infra3; etcd member remove infra3; [(etcd member archive infra3).ok (etcd member list | length)]";
     assert_eq!(run_dry(&cluster, leave), json!([true, 2]));
     assert_eq!(run_dry(&cluster, "etcd member remove infra3 --dry-run; etcd member list | length"), 3);
 
@@ -82,7 +83,7 @@ fn change_fails_once_the_prediction_is_lost() {
     let cluster = TestCluster::start("3.6", without_tls(1));
 
     let restarted = cluster.run_nu("etcd with -P sandbox --dry-run { plugin stop etcd; etcd put /a 1 }");
-    let escaped = "let kept = etcd with --dry-run { $env | select ETCDSH_PREDICTION }; with-env $kept { etcd put -P sandbox /a 1 }";
+    let escaped = "let kept = etcd with --dry-run { $env | select ETCDSH_BLOCK ETCDSH_PREDICTION }; with-env $kept { etcd put -P sandbox /a 1 }";
 
     assert!(!restarted.status.success(), "{restarted:?}");
     assert_eq!(cluster.catch_nu_error(escaped).code, "etcd::dry_run_ignored");
@@ -102,5 +103,79 @@ fn block_shares_a_login_and_passes_on_its_input_and_its_errors() {
 
     assert_eq!(cluster.catch_nu_error(&format!("{with} {{ etcd lease revoke 1 }}")).code, "etcd::lease_not_found");
     assert_eq!(cluster.catch_nu_error(&format!("{with} {{ }}; etcd get -P sandbox /n")).code, "etcd::unauthenticated");
-    assert_eq!(cluster.catch_nu_error(&format!("{with} {{ exit 3 }}")).code, "etcd::closure_failed");
+}
+
+/// Each has the input of a block, the block, and what is done with its result.
+const COMPARED_BLOCKS: &[(&str, &str, &str)] = &[
+    ("null", "1..3", "to nuon"),
+    ("null", "let last = 3; 1..$last | each {|n| $'/k($n)' }", "to nuon"),
+    ("1..<4", "each {|n| $n * 2 }", "to nuon"),
+    ("null", "{path: $.a.0?, all: [0.5..2.5 1kB 2sec 0x[ff] null ('a*' | into glob)]}", "to nuon"),
+    ("$.a.b", "let path = $in; {a: {b: 7}} | get $path", "to nuon"),
+    ("null", "let n = 5; {|| $n + 1 }", "do $in"),
+    ("{|| 8 }", "do $in", "to nuon"),
+    ("'2026-01-01T00:00:00+02:00' | into datetime", "$in", "to nuon"),
+    ("0x[00 ff]", "$in", "to nuon"),
+    ("^printf text", "str upcase", "to nuon"),
+    ("null", "", "to nuon"),
+    ("null", "error make {msg: failed}", "to nuon"),
+    ("null", "^false", "to nuon"),
+];
+
+#[test]
+fn blocks_pass_values_as_do_does() {
+    let cluster = TestCluster::start("3.6", without_tls(1));
+    let run_all = |call: &dyn Fn(&str) -> String| {
+        let to_item = |(input, block, reader): &(&str, &str, &str)| {
+            format!("(try {{ {input} | {} | {reader} }} catch {{ 'failed' }})\n", call(block))
+        };
+        let items: String = COMPARED_BLOCKS.iter().map(to_item).collect();
+        cluster.run_nu(&format!("$env.ETCDSH_PROFILE = 'sandbox'; [{items}] | to json")).parse_json()
+    };
+
+    let expected = run_all(&|block| format!("do -c {{|| {block} }} | collect {{|result| $result }}"));
+
+    assert_eq!(expected.as_array().unwrap().iter().filter(|result| *result == "failed").count(), 2, "{expected}");
+    assert_eq!(run_all(&|block| format!("etcd with {{|| {block} }}")), expected);
+    assert_eq!(run_all(&|block| format!("etcd lock /l {{|| {block} }} | get result")), expected);
+    assert_eq!(run_all(&|block| format!("etcd change lock work {{|| {block} }} | get result")), expected);
+}
+
+#[test]
+fn stream_of_a_block_stays_a_stream_and_ends_at_its_error() {
+    let cluster = TestCluster::start("3.6", without_tls(1));
+
+    let endless = cluster.run_nu("etcd with -P sandbox { 1.. | each {|n| $n } } | first 3 | to json");
+    assert_eq!(endless.parse_json(), json!([1, 2, 3]));
+    assert_eq!(run_dry(&cluster, "[a b] | each {|key| (etcd put $key 1).executed }"), json!([false, false]));
+
+    let failing = "[a b c] | each {|key| if $key == b { error make {msg: failed} }; etcd put $key 1 }";
+    let output = cluster.run_nu(&format!("etcd with -P sandbox {{ {failing} }} | length; print reached"));
+    assert!(!output.status.success() && !output.stdout.contains("reached"), "{output:?}");
+    assert_eq!(cluster.run_etcdctl(&["get", "", "--prefix"]), "a\n1\n");
+}
+
+#[rstest]
+fn exit_in_a_block_ends_the_script(#[values("with", "lock /l", "change lock work")] command: &str) {
+    let cluster = TestCluster::start("3.6", without_tls(1));
+
+    let output = cluster.run_nu(&format!("try {{ etcd {command} -P sandbox {{ exit 0 }} }}; print reached"));
+
+    assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
+    assert_eq!(cluster.run_etcdctl(&["get", "", "--prefix"]), "", "the lock is free");
+}
+
+#[test]
+fn dry_run_fails_as_the_real_run_and_invents_no_output() {
+    let cluster = TestCluster::start("3.6", without_tls(1));
+    let catch = |call: &str| run_dry(&cluster, &format!("try {{ {call} }} catch {{|error| $error.details.code }}"));
+
+    assert_eq!(catch("etcd member remove infra1"), "etcd::last_voter");
+    assert_eq!(catch("etcd member remove infra1 --dry-run | get ok"), false);
+
+    assert_eq!(catch("(etcd member exec infra1 [touch touched]).success"), "etcd::missing_dry_run");
+    assert_eq!(catch("(etcd member exec infra1 [echo read] --read-only).stdout"), "read\n");
+    let skipped = run_dry(&cluster, "[1] | each { etcd member exec infra1 [touch touched] }");
+    assert!(skipped[0]["would_change"] == true && skipped[0].get("stdout").is_none(), "{skipped}");
+    assert!(!cluster.home().join("touched").exists());
 }

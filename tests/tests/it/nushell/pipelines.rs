@@ -86,7 +86,7 @@ fn piped_members_and_backups_are_the_target() {
             (&restarted("do { null }"), refused()),
             (
                 "def move-to [to?] { etcd leader move $to -n }; {member_id: abc} | move-to",
-                json!("etcd::member_not_found"),
+                json!("etcd::invalid_argument"),
             ),
             (&restarted("null"), all()),
             (&restarted("'infra2'"), json!(["infra2"])),

@@ -135,7 +135,7 @@ fn removed_members_are_named_and_rejoin() {
     let profile = cluster.profile();
     cluster.run_etcdctl(&["put", "/old", "v"]);
     for name in ["infra3", "infra2"] {
-        cluster.call("member remove", json!({ "member": name })).unwrap();
+        cluster.call("member remove", json!({ "member": name, "allow": ["member_healthy"] })).unwrap();
         cluster.kill(&[name]);
     }
     assert!(passes_checks(&cluster, &profile));

@@ -7,6 +7,7 @@ use etcdsh_core::spec::Capability;
 use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::pages::work_tree_root;
 use etcdsh_tests::{ProgramOutput, TestHome, find_nu};
+use rstest::rstest;
 
 /// The settings that name no program. A new setting belongs here, or in `named_programs.rs`.
 const HARMLESS_SETTINGS: &str = "profile endpoints discovery_srv discovery_srv_name cacert cert key server_name tls_pin \
@@ -67,6 +68,26 @@ fn every_operation_needs_its_capability_and_no_dry_run_starts_a_binary_without_i
     for (call, is_refused) in calls.iter().zip(list_refused("read", &calls)) {
         assert!(is_refused, "{call}");
     }
+}
+
+/// Each script first writes a file, which it may do.
+#[rstest]
+#[case::later_calls(r#"etcd.member_stop("a"); run(["true"]);"#, false, "--allow maintain,exec as well")]
+#[case::function(r#"fn step() { env("A") } for n in 0..2 { step(); }"#, false, "--allow env as well")]
+#[case::closure(r#"[1].map(|n| run(["true"]));"#, false, "--allow exec as well")]
+#[case::tried(r#"try { run(["true"]); } catch { }"#, false, "--allow exec as well")]
+#[case::condition(r#"if args.len() > 0 { run(["true"]); }"#, true, "warning: the script fails if it reaches run")]
+#[case::caught(r#"try { print(1); } catch { run(["true"]); }"#, true, "warning: the script fails if it reaches run")]
+#[case::reached(r#"if args.is_empty() { env("A"); } if args.is_empty() { run(["true"]); }"#, true, "--allow env,exec")]
+#[case::never_called(r#"fn step() { run(["true"]) }"#, true, "")]
+fn script_is_checked_before_its_first_change(#[case] rest: &str, #[case] is_written: bool, #[case] message: &str) {
+    let home = TestHome::new();
+    home.write_file("s.rhai", &format!(r#"write_file("written", ""); {rest}"#));
+
+    let output = home.run_etcdsh("run --profile missing --allow files s.rhai");
+
+    assert_eq!(home.path().join("written").exists(), is_written, "{output:?}");
+    assert!(output.stderr.contains(message) && output.stderr.is_empty() == message.is_empty(), "{output:?}");
 }
 
 #[test]

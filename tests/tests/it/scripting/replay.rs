@@ -105,7 +105,7 @@ fn replay_changes_nothing_although_the_cluster_is_in_reach() {
     assert!(!recording.contains(cluster.profile().user.unwrap().password.expose_secret()));
     let script = r#"
         let prod = connect("sandbox");
-        prod.member_remove("infra3");
+        prod.member_remove("infra3", #{ allow: ["member_healthy"] });
         prod.user_add("ann", #{ no_password: true });
         assert_eq(etcd.member_list().len(), 2);
         assert_throws("not_recorded", || etcd.sandbox_stop());

@@ -13,6 +13,7 @@ use rstest::rstest;
 use serde_json::json;
 
 mod backups;
+mod exit_codes;
 mod kubernetes;
 mod refusals;
 mod safety;

@@ -297,6 +297,8 @@ impl Operation for RestoreCluster {
             example!("Restore a cluster that has lost quorum", file = "backup.db"),
         ],
         value_names: &[("cluster", "ID")],
+        // Runbooks pass all their options on, and must work during an outage.
+        omitted_by_null: etcdsh_base::args::ALL_OPTIONS,
         ..SnapshotRestorePlan::SPEC
     };
     type Args = RestoreArgs<true>;

@@ -4,7 +4,7 @@ use etcdsh_tests::{TestCluster, with_tls, without_tls};
 use rstest::rstest;
 use serde_json::json;
 
-use super::{check_plan_is_printed, output_text, run_script};
+use super::{output_text, run_script};
 
 /// A misspelled `--dry-run` must not start the real change. Surplus arguments are refused too.
 #[rstest]
@@ -29,8 +29,7 @@ fn scripts_refuse_unknown_options_and_arguments(#[case] name: &str, #[case] word
             let text = run(&[mistyped]);
             assert!(text.contains(mistyped.trim_start_matches('-')) || text.contains("dry-runn"), "{name}: {text}");
             if language == "rhai" {
-                // The health script has no options, so it suggests none.
-                assert_eq!(text.contains("--dry-run"), name != "health.rhai", "{name}: {text}");
+                assert!(text.contains("--dry-run"), "{name}: {text}");
             }
         }
         if !name.starts_with("health") {
@@ -97,7 +96,9 @@ fn dry_run_of_a_script_shows_all_refusals(#[case] name: &str) {
     assert!(refusals.len() > 1, "{report}");
     for language in ["nu", "rhai"] {
         let output = run_script(&cluster, &format!("{name}.{language}"), true, &words);
-        check_plan_is_printed(&report, &output_text(&output));
+        let last_step = format!("  {}. ", report["plan"].as_array().unwrap().len());
+        assert!(output_text(&output).lines().any(|line| line.starts_with(&last_step)), "{}", output_text(&output));
+
         // Nushell breaks a long message into lines, each with a mark.
         let text: Vec<_> =
             output_text(&output).split_whitespace().filter(|word| *word != "|").map(str::to_owned).collect();

@@ -42,7 +42,7 @@ fn tests_on_a_recording_notice_a_broken_step() {
     ];
     check_runbook_tests(&cluster, &["--replay", "three.json", "scripts/tests/hosts_test.rhai"], &edits);
 
-    let test = "fn test_two() { assume_cluster(\"b\"); connect(\"b\").member_remove(\"infra1\"); assume_cluster(\"c\", \"three.json\");
+    let test = "fn test_two() { assume_cluster(\"b\"); connect(\"b\").member_remove(\"infra1\", #{ allow: \"member_healthy\" }); assume_cluster(\"c\", \"three.json\");
                 assert_eq([etcd, connect(\"b\"), connect(\"c\")].map(|it| it.member_list().len()), [3, 2, 3]); }";
     cluster.write_file("two.rhai", test);
     let output = cluster.run_etcdsh("test --replay three.json two.rhai");
@@ -79,8 +79,8 @@ fn dry_run_changes_no_key_and_quiet_hides_the_steps() {
     cluster.write_file("s.rhai", later);
     let output = run(&["--dry-run"]);
     assert!(
-        output.status.success()
-            && ["was not checked", "would be refused"].iter().all(|text| output.stderr.contains(text)),
+        output.status.code() == Some(1)
+            && ["was not checked", "unexpected_count"].iter().all(|text| output.stderr.contains(text)),
         "{output:?}"
     );
     assert_eq!(output.stderr.matches("was not checked").count(), 1, "{output:?}");

@@ -17,8 +17,8 @@ const REPLACEMENT: &str = r#"
 
 const OWN_START: &str = r#"
     let old = etcd.member_list().find(|member| member.name == "infra2");
-    etcd.member_remove("infra2", #{ dry_run: true });
-    etcd.member_remove("infra2", #{ dry_run: params.dry_run });
+    etcd.member_remove("infra2", #{ dry_run: true, allow: "member_healthy" });
+    etcd.member_remove("infra2", #{ dry_run: params.dry_run, allow: "member_healthy" });
     etcd.member_add("infra2", #{ peer_urls: old.peer_urls });
     run(["start-member"]);
     print(etcd.member_promote("infra2").after.healthy_voters);"#;
@@ -33,7 +33,7 @@ const KEYS_AND_ROLES: &str = r#"
 
 const TWO_STOPS: &str = r#"
     etcd.member_stop("infra1");
-    print(etcd.member_stop("infra2").refusals.some(|refusal| refusal.code == "quorum_at_risk"));
+    try { etcd.member_stop("infra2"); } catch (error) { print(error.code == "quorum_at_risk"); }
     etcd.member_start("infra1");
     print(etcd.member_stop("infra2").ok);"#;
 
@@ -58,6 +58,12 @@ fn dry_run_plans_each_step_on_the_result_of_the_earlier_ones() {
 
     let output = run_rhai(&cluster, r#"etcd.member_exec("infra2", ["df", "-h"]);"#, &["--dry-run"]);
     assert!(output.stderr.contains("infra2") && output.stderr.contains("df -h"), "{output:?}");
+
+    let script = r#"print(etcd.member_exec("infra2", ["echo", "read"], #{ read_only: true }).stdout);"#;
+    assert!(run_rhai(&cluster, script, &["--dry-run"]).stderr.contains("--allow exec"));
+    assert_eq!(cluster.run_etcdsh("run -P sandbox --allow exec steps.rhai --dry-run").stdout, "read\n\n");
+    let output = run_rhai(&cluster, r#"etcd.member_exec("infra2", ["true"]).success;"#, &["--dry-run"]);
+    assert!(output.status.code() == Some(1) && output.stderr.contains("missing_dry_run"), "{output:?}");
 
     let output = run_rhai(&cluster, TWO_STOPS, &["--dry-run"]);
     assert_eq!(output.stdout, "true\ntrue\n", "{output:?}");

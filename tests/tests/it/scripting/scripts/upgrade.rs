@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{output_text, run_script};
 
-fn read_release(etcd: &Path) -> String {
+pub(super) fn read_release(etcd: &Path) -> String {
     let output = ProgramOutput::run(Command::new(etcd).arg("--version"));
     output.stdout.lines().find_map(|line| line.strip_prefix("etcd Version: ")).unwrap().to_owned()
 }
