@@ -16,10 +16,6 @@ let params = options(["ca"], #{
     dry_run: false, // Show the steps, and change nothing.
 });
 
-// A dry run returns its refusals instead of failing.
-fn require_ok(report) {
-    if !report.ok { throw "the change would be refused: " + report.refusals.map(|refusal| refusal.message).join("; "); }
-}
 fn to_https(urls, port) {
     urls.map(|url| {
         let parts = url.split_rev(":", 2);
@@ -38,11 +34,11 @@ fn client_settings(member, port, keeps_plain) {
 }
 
 let allow = if params.downtime { ["setting_not_tuning", "quorum_at_risk"] } else { ["setting_not_tuning"] };
-let set = |member, settings| require_ok(etcd.setting_set(settings, #{ members: [member.name], allow: allow, settle: params.settle }));
+let set = |member, settings| etcd.setting_set(settings, #{ members: [member.name], allow: allow, settle: params.settle });
 
 let used = etcd.setting_list("cert-file").find(|row| row.name == "cert-file" && row.next != ());
 let dir = params.dir ?? if used == () { "/etc/etcd/pki" } else { used.next.split_rev("/", 2)[1] };
-require_ok(etcd.cert_issue(#{ ca: params.ca, create_ca: true, dir: dir, client: "etcdsh", out: params.ca }));
+etcd.cert_issue(#{ ca: params.ca, create_ca: true, dir: dir, client: "etcdsh", out: params.ca });
 
 // A member that an interrupted run has stopped or switched comes first, and the leader last.
 let rows = etcd.setting_list("urls").filter(|row| (row.running ?? row.next) != ());

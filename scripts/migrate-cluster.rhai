@@ -49,6 +49,7 @@ let has_own_commands = params.settings_file != "/etc/etcd/join.env"
     || params.start != "systemctl start --no-block etcd"
     || params.stop != "systemctl disable --now etcd";
 
+// The old member goes after its successor has a vote, so even a cluster of one or two keeps its size.
 for words in moves {
     let old = words[0];
     let name = words[1];
@@ -60,7 +61,7 @@ for words in moves {
     if !has_own_commands && (steps::has_host(old) || !is_member && steps::has_host(name)) {
         let ssh = if steps::has_host(name) { () } else { name };
         steps::show_plan(etcd.member_add(name, #{ peer_urls: [url], start: true, ssh: ssh, wait: params.wait }));
-        steps::show_plan(etcd.member_remove(old, #{ retire: true, if_exists: true }));
+        steps::show_plan(etcd.member_remove(old, #{ retire: true, if_exists: true, allow: ["member_healthy"] }));
         if !params.dry_run {
             print(`${name} has replaced ${old}`);
         }
@@ -85,7 +86,7 @@ for words in moves {
             etcd.member_promote(url, #{ wait: params.wait });
         }
         if etcd.member_list().some(|member| member.name == old) {
-            etcd.member_remove(old);
+            etcd.member_remove(old, #{ allow: ["member_healthy"] });
         }
         print(`${name} has replaced ${old}`);
     }

@@ -24,7 +24,6 @@ def main [
         let report = etcd space recover --keep $keep --quota $quota --wait $wait
         if $env.ETCDSH_DRY_RUN? != null {
             print ($report.plan | select number step target reason)
-            if not $report.ok { error make {msg: $"the change would be refused: ($report.refusals.message | str join '; ')"} }
             print "dry run: nothing was changed"
             return
         }

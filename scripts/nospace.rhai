@@ -19,9 +19,6 @@ if params.dry_run {
     for step in report.plan {
         print(`${step.number}. ${step.step} ${step.target}: ${step.reason}`);
     }
-    if !report.ok {
-        throw "the change would be refused: " + report.refusals.map(|refusal| refusal.message).join("; ");
-    }
     print("dry run: nothing was changed");
     exit(0);
 }

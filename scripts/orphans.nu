@@ -15,7 +15,7 @@ def main [
     if (which 'etcd health' | is-empty) { error make --unspanned {msg: "the etcd plugin is missing; register it with\nplugin add (which nu_plugin_etcd).0.path"} }
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    let objects = etcd kube list --db $db | select kind namespace name owner owner_uids uid
+    let objects = (if $db == null { etcd kube list } else { etcd kube list --db $db }) | select kind namespace name owner owner_uids uid
     let hidden = $objects | where uid == null | length
     if $hidden > 0 { print --stderr $"warning: ($hidden) objects are encrypted or unreadable; the objects that they own are listed as orphans" }
     let known = $objects | where uid != null | select uid | insert exists true

@@ -25,7 +25,6 @@ def main [
         let report = etcd member replace $member --wait $wait
         if $env.ETCDSH_DRY_RUN? != null {
             print ($report.plan | select number step target reason)
-            if not $report.ok { error make {msg: $"the change would be refused: ($report.refusals.message | str join '; ')"} }
             print "dry run: nothing was changed"
             return
         }

@@ -24,16 +24,18 @@ def main [
     let steps = {
         # Nushell takes the next word as the value, even if it is an option.
         if $reboot == "--dry-run" { error make {msg: "--reboot needs a command before --dry-run"} }
-        let members = if $members != null { $members | split row "," | where $it != "" }
-        let report = if $reboot == null {
-            etcd rolling-restart --members $members --settle $settle --wait $wait
-        } else {
-            let restart = {|member| run-reboot $reboot $member }
-            etcd rolling-restart $restart --members $members --settle $settle --wait $wait
+
+        # A null is refused for the members and the closure, so each call has only what was given.
+        let named = $members | default "" | split row "," | where $it != ""
+        let restart = {|member| run-reboot $reboot $member }
+        let report = match [$members $reboot] {
+            [null null] => (etcd rolling-restart --settle $settle --wait $wait)
+            [null _] => (etcd rolling-restart $restart --settle $settle --wait $wait)
+            [_ null] => (etcd rolling-restart --members $named --settle $settle --wait $wait)
+            _ => (etcd rolling-restart $restart --members $named --settle $settle --wait $wait)
         }
         if $env.ETCDSH_DRY_RUN? != null {
             print ($report.plan | select number step target reason)
-            if not $report.ok { error make {msg: $"the change would be refused: ($report.refusals.message | str join '; ')"} }
             print "dry run: nothing was changed"
             return
         }

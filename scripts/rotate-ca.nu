@@ -23,17 +23,17 @@ def main [
         # etcd takes the common name of a client for its user, so that stays.
         let subjects = etcd cert list | where usage == client | get subject | compact
         let client = $subjects | parse --regex 'CN=(?<name>[^,]+)' | get name | append etcdsh | first
-        etcd cert issue --ca $ca --create-ca=(not $drop_old) --client $client --out $ca --bundle $"($ca)/bundle.crt" | require-ok
+        etcd cert issue --ca $ca --create-ca=(not $drop_old) --client $client --out $ca --bundle $"($ca)/bundle.crt"
 
         # This is refused if a member or the profile still has a certificate of a CA that the file lacks.
         let trusted = if $drop_old { $"($ca)/ca.crt" } else { $"($ca)/bundle.crt" }
         let files = etcd setting list trusted-ca-file | append (etcd setting list peer-trusted-ca-file)
         for file in ($files | each {|row| {member: $row.member, path: ($row.running | default $row.next)} } | where path != null | uniq) {
-            etcd member put-file $file.member $trusted --to [$file.path] | require-ok
+            etcd member put-file $file.member $trusted --to [$file.path]
         }
 
         # etcd reads its CAs only at startup.
-        etcd rolling-restart --settle $settle --allow (if $downtime { [quorum_at_risk] } else { [] }) | require-ok
+        etcd rolling-restart --settle $settle --allow (if $downtime { [quorum_at_risk] } else { [] })
         etcd profile set $"cacert=($trusted)" $"cert=($ca)/($client).crt" $"key=($ca)/($client).key"
 
         if $drop_old {
@@ -41,16 +41,10 @@ def main [
         } else if $trust_only {
             print $"Give each client ($ca)/bundle.crt as its CA file. Then run this script again without --trust-only."
         } else {
-            etcd cert issue --ca $ca | require-ok
+            etcd cert issue --ca $ca
             print $"Give each client ($ca)/bundle.crt, and a certificate from `etcd cert issue --client NAME`."
             print "Then run this script again with --drop-old."
         }
     }
     etcd with --dry-run=$dry_run $steps
-}
-
-# A dry run returns its refusals instead of failing.
-def require-ok []: record -> nothing {
-    let report = $in
-    if not $report.ok { error make --unspanned {msg: $"the change would be refused: ($report.refusals.message | str join '; ')"} }
 }

@@ -16,17 +16,12 @@ let params = options(["ca"], #{
 });
 let ca = params.ca;
 
-// A dry run returns its refusals instead of failing.
-fn require_ok(report) {
-    if !report.ok { throw "the change would be refused: " + report.refusals.map(|refusal| refusal.message).join("; "); }
-}
-
 // etcd takes the common name of a client for its user, so that stays.
 let client = "etcdsh";
 for row in etcd.cert_list() {
     if row.usage == "client" && "CN=" in (row.subject ?? "") { client = row.subject.split("CN=")[1].split(",")[0]; }
 }
-require_ok(etcd.cert_issue(#{ ca: ca, create_ca: !params.drop_old, client: client, out: ca, bundle: `${ca}/bundle.crt` }));
+etcd.cert_issue(#{ ca: ca, create_ca: !params.drop_old, client: client, out: ca, bundle: `${ca}/bundle.crt` });
 
 // This is refused if a member or the profile still has a certificate of a CA that the file lacks.
 let trusted = if params.drop_old { `${ca}/ca.crt` } else { `${ca}/bundle.crt` };
@@ -34,12 +29,12 @@ let done = [];
 for row in etcd.setting_list("trusted-ca-file") + etcd.setting_list("peer-trusted-ca-file") {
     let path = row.running ?? row.next;
     if path == () || [row.member, path] in done { continue; }
-    require_ok(etcd.member_put_file(row.member, [trusted], #{ to: [path] }));
+    etcd.member_put_file(row.member, [trusted], #{ to: [path] });
     done.push([row.member, path]);
 }
 
 // etcd reads its CAs only at startup.
-require_ok(etcd.rolling_restart(#{ settle: params.settle, allow: if params.downtime { ["quorum_at_risk"] } else { [] } }));
+etcd.rolling_restart(#{ settle: params.settle, allow: if params.downtime { ["quorum_at_risk"] } else { [] } });
 etcd.profile_set([`cacert=${trusted}`, `cert=${ca}/${client}.crt`, `key=${ca}/${client}.key`]);
 
 if params.drop_old {
@@ -47,7 +42,7 @@ if params.drop_old {
 } else if params.trust_only {
     print(`Give each client ${ca}/bundle.crt as its CA file. Then run this script again without --trust-only.`);
 } else {
-    require_ok(etcd.cert_issue(#{ ca: ca }));
+    etcd.cert_issue(#{ ca: ca });
     print(`Give each client ${ca}/bundle.crt, and a certificate from "etcdsh cert issue --client NAME".`);
     print("Then run this script again with --drop-old.");
 }

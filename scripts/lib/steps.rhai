@@ -31,7 +31,7 @@ fn change_host(name, line, input) {
     run(["ssh", name, `sudo ${line}`], #{ stdin: input, live: true });
 }
 
-/// Prints the plan of a dry run, and throws if the change would be refused. Returns the report.
+/// Prints the plan of a dry run, and throws if a preview has found a refusal. Returns the report.
 fn show_plan(report) {
     if !report.executed {
         for step in report.plan {
