@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::error::{ErrorInfo, Result, SendState};
+use etcdsh_core::event::OperationEvent;
 use etcdsh_core::file::random_suffix;
-use etcdsh_core::frontend::script_changes::list_left_behind;
+use etcdsh_core::frontend::script_changes::{list_left_behind, list_left_members};
 use etcdsh_core::frontend::script_dry_run::{DRY_RUN_VARIABLE, PREDICTION_VARIABLE, ScriptDryRun};
 use etcdsh_core::observe::call::script::ScriptRuns;
 use etcdsh_core::program::VariableMap;
@@ -52,6 +53,7 @@ impl RunningBlocks {
 
     /// Starts a block, inside another one or by itself.
     pub(crate) fn start_block(&self, outer: Option<BlockState>, is_dry_run: bool, signals: &Signals) -> RunningBlock {
+        let is_outermost = outer.is_none();
         let mut state = BlockState { has_stream_failed: Arc::default(), ..outer.unwrap_or_default() };
         if is_dry_run {
             state.dry_run.get_or_insert_default();
@@ -59,7 +61,7 @@ impl RunningBlocks {
 
         let name = name_shell() + &random_suffix();
         self.0.lock().insert(name.clone(), state.clone());
-        RunningBlock { blocks: self.clone(), name, state, signals: signals.clone() }
+        RunningBlock { blocks: self.clone(), name, state, is_outermost, signals: signals.clone() }
     }
 }
 
@@ -85,6 +87,7 @@ pub(crate) struct RunningBlock {
     blocks: RunningBlocks,
     name: String,
     pub(crate) state: BlockState,
+    is_outermost: bool,
     signals: Signals,
 }
 
@@ -101,10 +104,14 @@ impl RunningBlock {
 
     /// Says what the block leaves behind, now that it ends early.
     pub(crate) fn report_failure(&self) {
-        let output = ProgressOutput::new();
-        for event in list_left_behind(&self.state.runs, "block") {
-            output.show_event(&event);
-        }
+        show_events(&list_left_behind(&self.state.runs, "block"));
+    }
+}
+
+fn show_events(events: &[OperationEvent]) {
+    let output = ProgressOutput::new();
+    for event in events {
+        output.show_event(event);
     }
 }
 
@@ -113,6 +120,8 @@ impl Drop for RunningBlock {
         let has_stream_failed = self.state.has_stream_failed.load(Ordering::Relaxed);
         if has_stream_failed || self.signals.interrupted() {
             self.report_failure();
+        } else if self.is_outermost {
+            show_events(&list_left_members(&self.state.runs));
         }
 
         // The calls of a later item may still arrive, and must be refused.

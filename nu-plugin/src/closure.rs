@@ -21,6 +21,7 @@ use rustix::process::{Pid, Signal, getppid, kill_process};
 
 use crate::block::RunningBlock;
 use crate::error::qualify_code;
+use crate::interruption::forward_bytes;
 use crate::piped_input::mark_closure_input;
 use crate::progress_output::ProgressOutput;
 use crate::value::{NuValueReader, to_nu};
@@ -205,6 +206,12 @@ fn call_through_do(
     input: PipelineData,
 ) -> Result<PipelineData, ShellError> {
     let span = closure.span;
+    let input = match input {
+        PipelineData::ByteStream(bytes, metadata) => {
+            PipelineData::byte_stream(forward_bytes(bytes, std::convert::identity), metadata)
+        }
+        input => input,
+    };
     let answer = match engine.find_decl("do")? {
         Some(run) => {
             let mut call = EvaluatedCall::new(span).with_flag("capture-errors".into_spanned(span));

@@ -30,7 +30,7 @@ use crate::closure::{CommandBlock, closure_callback};
 use crate::display::ResultDisplay;
 use crate::error::{to_labeled_error, to_prompt_error};
 use crate::examples::list_pipelines;
-use crate::interruption::pass_on_exit;
+use crate::interruption::ShellInterrupt;
 use crate::piped_input::{convert_input, drop_loop_item};
 use crate::progress_output::ProgressOutput;
 use crate::prompt::CallPlace;
@@ -267,7 +267,7 @@ impl PluginCommand for OperationCommand {
         self.run_operation(plugin, engine, call, input, &mut spans, place).map_err(|error| {
             let error =
                 if place.is_at_prompt { to_prompt_error(error, &spans) } else { to_labeled_error(error, &spans) };
-            pass_on_exit(error, engine, &plugin.nushell, call.head)
+            ShellInterrupt::new(engine, &plugin.nushell, call.head).pass_on_exit(error, call.head)
         })
     }
 

@@ -1,10 +1,11 @@
 //! Ends the caller's pipeline or script as Ctrl-C does, where an error would be ignored or could be caught.
 
-use std::io::Write;
+use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
 use nu_plugin::EngineInterface;
-use nu_protocol::{LabeledError, Signals, Span, Value as NuValue};
+use nu_protocol::shell_error::bridge::ShellErrorBridge;
+use nu_protocol::{ByteStream, LabeledError, ShellError, Signals, Span, Value as NuValue};
 use rustix::process::{Signal, getppid, kill_process};
 
 use crate::prompt::find_last_input;
@@ -27,9 +28,15 @@ impl ShellInterrupt {
         ShellInterrupt { signal, signals: engine.signals().clone() }
     }
 
+    /// While Nushell reads a stream, `try` can catch an interrupt, so a script is terminated.
+    pub(crate) fn for_stream(engine: &EngineInterface, head: Span) -> Self {
+        let signal = if find_last_input(engine, head).is_some() { Signal::INT } else { Signal::TERM };
+        ShellInterrupt { signal, signals: engine.signals().clone() }
+    }
+
     /// Interrupts the shell, which would not show the reason by itself.
     fn interrupt_shell(&self, reason: &str) {
-        let _ = writeln!(std::io::stderr(), "error: {reason}");
+        let _ = writeln!(io::stderr(), "error: {reason}");
         let Some(shell) = getppid() else { return };
         let _ = kill_process(shell, self.signal);
 
@@ -40,28 +47,61 @@ impl ShellInterrupt {
         }
     }
 
+    /// Ends the script if the error of a closure is its `exit`. Nushell passes that to a plugin as an internal error,
+    /// without the exit code, and `try` would catch whatever the plugin returns.
+    pub(crate) fn pass_on_exit(&self, error: LabeledError, span: Span) -> LabeledError {
+        if !is_exit(&error) {
+            return error;
+        }
+
+        self.interrupt_shell(
+            "a block has called exit, so the script is interrupted, and the exit code is lost\n  \
+             help: to choose the code, return a value from the block, and call exit after it",
+        );
+        ShellError::Interrupted { span }.into()
+    }
+
     /// Passes on the rows of a stream up to its first error, and then drops it.
     pub(crate) fn end_at_error<R>(self, rows: R, span: Span) -> FallibleRows<R> {
         FallibleRows { state: RowsState::Reading(rows), shell: self, span }
     }
 }
 
-/// Ends the script if the error of a closure is its `exit`. Nushell passes that to a plugin as an internal error,
-/// without the exit code, and `try` would catch whatever the plugin returns.
-pub(crate) fn pass_on_exit(
-    error: LabeledError,
-    engine: &EngineInterface,
-    nushell: &NushellVersion,
-    head: Span,
-) -> LabeledError {
-    if error.code.as_deref() != Some("nu::shell::exit") {
-        return error;
-    }
+/// A loop such as `each` wraps the error of its closure.
+pub(crate) fn is_exit(error: &LabeledError) -> bool {
+    let is_cause = |inner: &ShellError| is_exit(&inner.clone().into());
+    error.code.as_deref() == Some("nu::shell::exit") || error.inner.iter().any(is_cause)
+}
 
-    let reason = "a block has called exit, so the script is interrupted, and the exit code is lost\n  \
-                  help: to choose the code, return a value from the block, and call exit after it";
-    ShellInterrupt::new(engine, nushell, head).interrupt_shell(reason);
-    nu_protocol::ShellError::Interrupted { span: head }.into()
+/// Prepares a stream of bytes for its way back to Nushell. The protocol has only general I/O errors for it, so the real
+/// error is printed, after `examine` has seen it.
+pub(crate) fn forward_bytes(
+    bytes: ByteStream,
+    examine: impl Fn(LabeledError) -> LabeledError + Send + 'static,
+) -> ByteStream {
+    let span = bytes.span();
+    let kind = bytes.type_();
+    match bytes.reader() {
+        Some(reader) => ByteStream::read(FallibleBytes { reader, examine }, span, Signals::empty(), kind),
+        None => ByteStream::read(io::empty(), span, Signals::empty(), kind),
+    }
+}
+
+struct FallibleBytes<R, F> {
+    reader: R,
+    examine: F,
+}
+
+impl<R: Read, F: Fn(LabeledError) -> LabeledError> Read for FallibleBytes<R, F> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.reader.read(buffer).map_err(|error| match ShellErrorBridge::try_from(error) {
+            Ok(ShellErrorBridge(error)) => {
+                let _ = writeln!(io::stderr(), "error: {}", (self.examine)(error.into()).msg);
+                io::ErrorKind::InvalidData.into()
+            }
+            Err(error) => error,
+        })
+    }
 }
 
 /// The rows of a stream that may fail.

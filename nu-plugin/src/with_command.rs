@@ -10,17 +10,17 @@ use etcdsh_core::program::VariableMap;
 use nu_plugin::{DynamicCompletionCall, EngineInterface, EvaluatedCall, PluginCommand};
 use nu_protocol::engine::{ArgType, Closure};
 use nu_protocol::{
-    ByteStream, DynamicSuggestion, Example, LabeledError, ListStream, PipelineData, ShellError, Signals, Signature,
-    Spanned, SyntaxShape, Type, Value as NuValue,
+    DynamicSuggestion, Example, LabeledError, ListStream, PipelineData, Signals, Signature, Span, Spanned, SyntaxShape,
+    Type, Value as NuValue,
 };
 
 use crate::block::RunningBlock;
 use crate::call::{ArgumentSpans, parse_call};
 use crate::closure::call_with_variables;
 use crate::error::to_labeled_error;
-use crate::interruption::{ShellInterrupt, pass_on_exit};
+use crate::interruption::{ShellInterrupt, forward_bytes, is_exit};
 use crate::settings::CallerShell;
-use crate::wire::flag_next_result;
+use crate::wire::{NushellVersion, flag_next_result};
 use crate::{EtcdPlugin, complete, signature, skipped};
 
 const DETAILS: &str = "\
@@ -55,37 +55,43 @@ impl WithCommand {
 }
 
 /// Lets a block last as long as its result. The commands in a stream run only while it is read.
-#[expect(clippy::result_large_err, reason = "Nushell's streams have this error type")]
 fn keep_block_running(
     result: PipelineData,
     block: RunningBlock,
-    prepare_interrupt: impl FnOnce() -> ShellInterrupt,
+    engine: &EngineInterface,
+    nushell: &NushellVersion,
+    head: Span,
 ) -> PipelineData {
-    // After Ctrl-C, the source ends once its running change has stopped, which the list of changes has to wait for.
-    let signals = Signals::empty();
+    let is_dry_run = block.state.dry_run.is_some();
+    let prepare_examination = || {
+        let shell = ShellInterrupt::for_stream(engine, head);
+        move |error: LabeledError| {
+            if is_exit(&error) {
+                block.report_failure();
+            }
+            shell.pass_on_exit(error, head)
+        }
+    };
 
     match result {
         PipelineData::ListStream(rows, metadata) => {
             let span = rows.span();
+            let examine = prepare_examination();
             let rows = rows.into_iter().map(move |mut row| {
-                if block.state.dry_run.is_some() {
+                if is_dry_run {
                     skipped::remove_fields(&mut row);
                 }
-                if let NuValue::Error { error, .. } = row { Err(Box::new((*error).into())) } else { Ok(row) }
+                if let NuValue::Error { error, .. } = row { Err(Box::new(examine((*error).into()))) } else { Ok(row) }
             });
-            let rows = prepare_interrupt().end_at_error(rows, span);
-            PipelineData::list_stream(ListStream::new(rows, span, signals), metadata)
+
+            // After Ctrl-C, the source ends once its running change has stopped, which the list of changes waits for.
+            let rows = ShellInterrupt::new(engine, nushell, head).end_at_error(rows, span);
+            PipelineData::list_stream(ListStream::new(rows, span, Signals::empty()), metadata)
         }
         PipelineData::ByteStream(bytes, metadata) => {
-            let span = bytes.span();
-            let kind = bytes.type_();
-            let chunks = bytes.chunks().into_iter().flatten().map(move |chunk: Result<NuValue, ShellError>| {
-                let _running = &block;
-                chunk?.coerce_into_binary()
-            });
-            PipelineData::byte_stream(ByteStream::from_result_iter(chunks, span, signals, kind), metadata)
+            PipelineData::byte_stream(forward_bytes(bytes, prepare_examination()), metadata)
         }
-        PipelineData::Value(mut value, metadata) if block.state.dry_run.is_some() => {
+        PipelineData::Value(mut value, metadata) if is_dry_run => {
             skipped::remove_fields(&mut value);
             PipelineData::value(value, metadata)
         }
@@ -156,12 +162,10 @@ impl PluginCommand for WithCommand {
         flag_next_result(&block.state.has_stream_failed);
 
         match call_with_variables(engine, &closure, variables, None, input) {
-            Ok(result) => {
-                Ok(keep_block_running(result, block, || ShellInterrupt::new(engine, &plugin.nushell, call.head)))
-            }
+            Ok(result) => Ok(keep_block_running(result, block, engine, &plugin.nushell, call.head)),
             Err(error) => {
                 block.report_failure();
-                Err(pass_on_exit(error.into(), engine, &plugin.nushell, call.head))
+                Err(ShellInterrupt::new(engine, &plugin.nushell, call.head).pass_on_exit(error.into(), call.head))
             }
         }
     }

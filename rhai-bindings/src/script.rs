@@ -41,6 +41,7 @@ pub mod stream;
 pub mod tables;
 pub mod time_format;
 pub mod tokens;
+mod unset;
 pub mod value;
 pub(crate) mod variables;
 pub mod webhook;

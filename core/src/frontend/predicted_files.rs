@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use etcdsh_base::args::Kind;
 use etcdsh_base::caller_dirs::CallerDirs;
@@ -63,16 +64,26 @@ pub struct WrittenOutputs {
     created: Mutex<BTreeSet<PathBuf>>,
     /// Those of them that the real run would not replace.
     obstacles: Mutex<Vec<PathBuf>>,
+    /// True once a program was skipped, which may move any file out of the way.
+    has_skipped_program: AtomicBool,
 }
 
 impl WrittenOutputs {
+    pub fn note_skipped_program(&self) {
+        self.has_skipped_program.store(true, Ordering::Relaxed);
+    }
+
     pub fn remove_temporary(&self) {
         self.temporary.lock().clear();
     }
 
-    pub fn warn_of_obstacles(&self, view: &FileView<'_>) {
+    /// Removes the files that would make the real run fail. A directory may be in use, so it is only named.
+    pub fn remove_obstacles(&self, view: &FileView<'_>) {
         let obstacles = std::mem::take(&mut *self.obstacles.lock());
         for path in obstacles.iter().filter(|path| path.exists()) {
+            if std::fs::remove_file(path).is_ok() {
+                continue;
+            }
             let path = path.display();
             (view.log)(&format!(
                 "warning: the dry run has created {path}; a real run with that path fails until you remove it"
@@ -124,7 +135,7 @@ pub fn redirect_paths(view: &FileView<'_>, entry: &CatalogueEntry, args: &mut Re
     }
 
     for output in outputs {
-        if let Some(temporary) = redirect_output(view, entry, &output)? {
+        if let Some(temporary) = redirect_output(view, &output)? {
             args.insert(output.argument, temporary.to_string_lossy().into_owned());
         }
     }
@@ -165,7 +176,7 @@ fn stage_input(view: &FileView<'_>, entry: &CatalogueEntry, value: &mut Value) -
 }
 
 /// Returns the temporary path for an output, if it needs one.
-fn redirect_output(view: &FileView<'_>, entry: &CatalogueEntry, output: &OutputPath) -> Result<Option<PathBuf>> {
+fn redirect_output(view: &FileView<'_>, output: &OutputPath) -> Result<Option<PathBuf>> {
     let path = view.dirs.absolute_path(&output.path);
     let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else { return Ok(None) };
 
@@ -184,8 +195,10 @@ fn redirect_output(view: &FileView<'_>, entry: &CatalogueEntry, output: &OutputP
     }
 
     if would_be_refused(&file, output) {
-        let function = entry.spec.to_identifier();
-        (view.log)(&format!("warning: {function} would fail if {} still exists", path.display()));
+        if !view.outputs.has_skipped_program.load(Ordering::Relaxed) {
+            return Err(FileWriteError::Exists { path }.into());
+        }
+        (view.log)(&format!("warning: the real run would fail if {} still exists", path.display()));
     }
 
     // The user has chosen this file system for the data, for its space or its protection.

@@ -38,14 +38,31 @@ pub fn list_left_behind(runs: &ScriptRuns, subject: &str) -> Vec<OperationEvent>
     }
     lines.extend(changes.into_iter().skip(omitted).map(|change| format!("  {change}")));
 
+    let notices = lines.into_iter().map(|message| OperationEvent::Notice { message });
+    notices.chain(warn_of_members(runs.iter().flatten(), true)).collect()
+}
+
+/// Warns of each member that a script has left out of service although it has reached its end, as after a caught error.
+pub fn list_left_members(runs: &ScriptRuns) -> Vec<OperationEvent> {
+    let (started, listed_before) = runs.take_for_listing();
+    if started.len() == listed_before {
+        return Vec::new();
+    }
+
+    let runs: Vec<_> = started.iter().filter(|run| !run.members.is_empty()).filter_map(ScriptRun::read).collect();
+    warn_of_members(runs.iter(), false)
+}
+
+fn warn_of_members<'r>(runs: impl Iterator<Item = &'r ScriptRun<'r>>, is_early: bool) -> Vec<OperationEvent> {
     let mut members = TouchedMembers::default();
-    for run in runs.iter().flatten() {
+    for run in runs {
         members.apply_run(run);
     }
 
-    let warnings = members.0.iter().filter_map(TouchedMember::describe);
-    let notices = lines.into_iter().map(|message| OperationEvent::Notice { message });
-    notices.chain(warnings.map(|message| OperationEvent::Warning { message })).collect()
+    // A script that has reached its end may exist to add or remove a member, or may have started it with a program.
+    members.0.retain(|member| is_early || (member.was_member && member.place != ListPlace::Removed));
+    let warnings = members.0.iter().filter_map(|member| member.describe(is_early));
+    warnings.map(|message| OperationEvent::Warning { message }).collect()
 }
 
 /// A run of the script, with its journal.
@@ -228,7 +245,7 @@ impl TouchedMember<'_> {
     }
 
     /// Says how the script has left the member, and what brings it back.
-    fn describe(&self) -> Option<String> {
+    fn describe(&self, is_certain: bool) -> Option<String> {
         let name = quote_argument(&self.name);
         let start = format!("`member start {name}`");
         let promote = format!("`member promote {name}`");
@@ -247,7 +264,7 @@ impl TouchedMember<'_> {
         } else {
             commands.into_iter().join(", and then ")
         };
-        let verb = if self.is_certain { "is still" } else { "may still be" };
+        let verb = if is_certain && self.is_certain { "is still" } else { "may still be" };
         let text = format!("{} of {} {verb} {state}; run {remedy}", escape_word(&self.name), started.cluster);
 
         let options = record.selection.as_ref().map(|selection| selection.settings.clone()).unwrap_or_default();

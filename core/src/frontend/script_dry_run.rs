@@ -16,6 +16,7 @@ use etcdsh_observe::call::operation::{CatalogueEntry, READ_ONLY};
 use etcdsh_observe::call::script::{PredictionUse, ScriptPrediction};
 use etcdsh_observe::call::spec::Capability;
 use etcdsh_observe::refusal::StepRefusal;
+use parking_lot::Mutex;
 
 use super::blocking::OperationCall;
 use super::output_paths::list_output_paths;
@@ -93,6 +94,8 @@ pub struct ResultSkipped(pub String);
 pub struct ScriptDryRun {
     prediction: ScriptPrediction,
     has_step: AtomicBool,
+    /// Held during a step, so that each of several parallel ones sees those before it.
+    turn: Mutex<()>,
     pub files: PredictedFiles,
     pub outputs: WrittenOutputs,
 }
@@ -123,6 +126,9 @@ impl ScriptDryRun {
         if is_step {
             call.args.insert(DRY_RUN, true);
         }
+
+        // The calls of a closure would wait for the step around them.
+        let _turn = (is_step && call.closures.is_empty()).then(|| self.turn.lock());
 
         let follows_step = self.has_step.fetch_or(is_step, Ordering::Relaxed);
         let prediction = PredictionUse { script: &self.prediction, is_step };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use etcdsh_core::event::OperationEvent;
-use etcdsh_core::frontend::script_changes::list_left_behind;
+use etcdsh_core::frontend::script_changes::{list_left_behind, list_left_members};
 use etcdsh_core::text_file::{read_text, read_text_from};
 use rhai::{AST, Dynamic, Scope, Stmt};
 
@@ -59,6 +59,21 @@ impl ScriptJob {
     }
 }
 
+/// Says at the end of a dry run which capabilities the real run lacks, and returns the exit code that follows.
+fn predict_capabilities(session: &Arc<ScriptSession>) -> i32 {
+    let is_refused = session.is_dry_run() && session.is_real_run_refused();
+    if (is_refused || session.dry_run.has_step())
+        && let Some(message) = session.describe_missing()
+    {
+        session.debug(&message);
+    }
+    if is_refused { EXIT_FAILURE } else { 0 }
+}
+
+fn is_exit(failure: &ScriptFailure) -> bool {
+    matches!(failure, ScriptFailure::Stopped(StopReason::Exit(_), _))
+}
+
 impl CommandRunner {
     pub(super) fn run_script(&self, connection: etcdsh_core::value::Record, job: ScriptJob) -> i32 {
         let mut setup = self.session_setup(connection, job.capabilities);
@@ -97,12 +112,17 @@ impl CommandRunner {
 
         interpreter.session.finish_log(if let Ok((value, Some(_))) = &done { Some(value) } else { None });
         self.output.erase_progress();
+        // Programs take the last event for the failure.
+        if !is_for_people && done.as_ref().is_err_and(|failure| !is_exit(failure)) {
+            self.write_ending(&interpreter.session, EXIT_FAILURE);
+        }
         let code = match done {
             Ok((value, Some(format))) => self.write_result(&interpreter, &job.source, value, format),
             Ok((_, None)) => 0,
             Err(failure) => self.report_failure(&interpreter, failure, explain_language(&job.text)),
         };
         self.write_ending(&interpreter.session, code);
+        let code = if code == 0 { predict_capabilities(&interpreter.session) } else { code };
 
         // The process ends now. Dropping the engine and the runtime would take longer than many scripts.
         if !self.has_shell {
@@ -111,16 +131,11 @@ impl CommandRunner {
         code
     }
 
-    /// Says what a script that has ended early leaves behind, or what the real run of a dry run lacks. The commands
-    /// are for the shell that has started the script.
-    fn write_ending(&self, session: &Arc<ScriptSession>, code: i32) {
-        if code != 0 {
-            list_left_behind(&session.runs, "script").iter().for_each(self.output.event_handler(CommandLanguage::Cli));
-        } else if session.dry_run.has_step()
-            && let Some(message) = session.describe_missing()
-        {
-            session.debug(&message);
-        }
+    /// Says what a script leaves behind. The commands are for the shell that has started the script.
+    fn write_ending(&self, session: &ScriptSession, code: i32) {
+        let events =
+            if code == 0 { list_left_members(&session.runs) } else { list_left_behind(&session.runs, "script") };
+        events.iter().for_each(self.output.event_handler(CommandLanguage::Cli));
     }
 
     fn write_result(&self, interpreter: &Interpreter, source: &str, value: Dynamic, format: OutputFormat) -> i32 {

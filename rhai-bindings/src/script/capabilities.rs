@@ -1,6 +1,7 @@
 //! The capabilities of a script. Each call checks its own. The first change also checks those of all other calls,
 //! so that a script does not stop halfway for lack of one.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use etcdsh_core::error::{ErrorInfo, Result, SendState};
@@ -159,6 +160,27 @@ impl ScriptSession {
         let words = self.list_missing().iter().map(|(missing, _)| missing.word.as_str());
         let advice = self.setup.capabilities.suggest_allowing(words);
         (!self.list_missing().is_empty()).then(|| format!("dry run: to make the changes, {advice}"))
+    }
+
+    /// Notes a call that a dry run has reached and skipped.
+    pub(super) fn note_skipped(&self, needed: Capability) {
+        if !self.setup.capabilities.contains(needed) {
+            self.has_skipped_forbidden.store(true, Ordering::Relaxed);
+        }
+        if needed == Capability::Exec {
+            self.dry_run.outputs.note_skipped_program();
+        }
+    }
+
+    /// Returns whether the command line of a dry run is meant for the real run, and would be refused there. A dry run
+    /// has no use for the capabilities of changes, so one of them shows that.
+    pub fn is_real_run_refused(self: &Arc<Self>) -> bool {
+        use Capability::{Auth, Certificates, Files, Maintain, Membership, Repair, Write};
+        let of_changes = [Maintain, Write, Repair, Membership, Auth, Certificates, Files];
+
+        of_changes.into_iter().any(|capability| self.setup.capabilities.contains(capability))
+            && (self.has_skipped_forbidden.load(Ordering::Relaxed)
+                || self.list_missing().iter().any(|(missing, _)| !missing.is_conditional))
     }
 
     /// Runs the checker, once. A script that only reads never needs it.

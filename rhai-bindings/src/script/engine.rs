@@ -177,7 +177,7 @@ impl Interpreter {
 
         let result = self.run_deferred(source, result);
         self.session.dry_run.outputs.remove_temporary();
-        self.session.dry_run.outputs.warn_of_obstacles(&self.session.view_files());
+        self.session.dry_run.outputs.remove_obstacles(&self.session.view_files());
 
         let value = result?;
         // The engine checks for lost output before each operation, but not after the last one.

@@ -42,6 +42,7 @@ use crate::script::skipped::SkippedResult;
 use crate::script::stop_reason::StopReason;
 use crate::script::stream::Rows;
 use crate::script::tables::read_cell;
+use crate::script::unset::check_no_mark;
 use crate::script::value::{ArgumentClosures, to_dynamic};
 use crate::terminal::secret_input::read_secret;
 use crate::terminal::typeahead::open_editor;
@@ -115,6 +116,11 @@ fn run_operation(
         Some(_) => true,
     };
     let is_held_back = is_dry_run && entry.is_held_back(&args) && !says_otherwise;
+    if is_held_back || (is_dry_run && passes_own_dry_run) {
+        let mut real = args.clone();
+        real.remove(DRY_RUN);
+        session.note_skipped(entry.required_capability(&session.setup.dirs, &real));
+    }
     if is_held_back {
         args.insert(DRY_RUN, true);
     }
@@ -285,6 +291,7 @@ pub(crate) fn read_arguments(
         args.remove(name);
     }
     params.remove_nulls(&mut args, suggest_optional)?;
+    check_no_mark(&args)?;
 
     // A parameter that is not a duration gets a duration as the integer that the script sees.
     for param in params.all_params().filter(|param| !matches!(param.kind, Kind::Elapsed | Kind::Time)) {

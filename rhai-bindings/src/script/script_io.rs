@@ -26,6 +26,7 @@ use crate::script::program::{ProgramArgs, ProgramResult, check_success, list_var
 use crate::script::raw_function::build_raw_function;
 use crate::script::session::ScriptSession;
 use crate::script::skipped::SkippedResult;
+use crate::script::unset::{build_unset_variable, register_unset_texts};
 use crate::script::value::{ArgumentClosures, to_dynamic};
 use crate::script::webhook::{WebhookArgs, WebhookResult, WebhookUrl, build_request, send_webhook};
 use crate::terminal::secret_input::ask_line;
@@ -80,7 +81,8 @@ pub const IO_FUNCTIONS: &[IoFunction] = &[
     },
     IoFunction {
         name: "env",
-        about: "Returns an environment variable, or `()` if it is not set.",
+        about: "Returns an environment variable, or `()` if it is not set. No call accepts a string into which the script has put \
+                that `()`.",
         example: "let region = env(\"AWS_REGION\") ?? \"us-east-1\";",
         params: ParamList::for_args::<VariableArgs>(),
         result: Some(Kind::Text),
@@ -229,6 +231,7 @@ pub fn find_io_function(name: &str) -> Option<&'static IoFunction> {
 /// Registers the functions, once for each number of arguments.
 pub fn register_io_functions(engine: &mut Engine, session: &Arc<ScriptSession>) {
     SkippedResult::register(engine, session);
+    register_unset_texts(engine);
 
     let mut module = Module::new();
     for function in IO_FUNCTIONS {
@@ -249,6 +252,7 @@ pub fn register_io_functions(engine: &mut Engine, session: &Arc<ScriptSession>) 
                     Ok(report @ Value::Null) if [RUN, WEBHOOK].contains(&function.name) => {
                         Ok(Dynamic::from(SkippedResult { report, unknown: &[] }))
                     }
+                    Ok(Value::Null) if function.capability == Capability::Env => Ok(build_unset_variable()),
                     Ok(result) => Ok(to_dynamic(result)),
                     Err(error) => Err(to_engine_error(error, &session, Some(&ctx))),
                 }
@@ -320,6 +324,7 @@ impl IoCall<'_> {
         let is_dry = self.dry_run.unwrap_or_else(|| self.session.is_dry_run());
         if is_dry {
             self.session.debug(&format!("dry run: would {effect}"));
+            self.session.note_skipped(self.function.capability);
         }
         is_dry
     }

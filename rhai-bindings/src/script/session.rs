@@ -88,6 +88,8 @@ pub struct ScriptSession {
     pub runs: ScriptRuns,
     /// True once an operation has been called that may change something.
     pub(crate) has_effect: AtomicBool,
+    /// True once a dry run has skipped a call whose capability is missing.
+    pub(super) has_skipped_forbidden: AtomicBool,
     /// Value of the option `dry_run`, once `options` has read it.
     declared_dry_run: OnceLock<bool>,
     script_io: OnceLock<Arc<dyn ScriptIo>>,
@@ -117,6 +119,7 @@ impl ScriptSession {
             script: OnceLock::new(),
             runs: ScriptRuns::default(),
             has_effect: AtomicBool::new(false),
+            has_skipped_forbidden: AtomicBool::new(false),
             declared_dry_run: OnceLock::new(),
             script_io: OnceLock::new(),
             simulation: OnceLock::new(),

@@ -43,8 +43,7 @@ impl SkippedResult {
             };
 
         // Rhai also calls the indexer for a property that has no getter. Other uses show the name of the type.
-        engine.register_fn("index$get$", read.clone());
-        engine.register_fn("get", read);
+        engine.register_fn("index$get$", read);
         engine.register_type_with_name::<Self>("result that the dry run has skipped");
     }
 }

@@ -289,6 +289,6 @@ fn register_array_functions(engine: &mut Engine) {
         .with_params_info(["items: array", "separator: string", "string"])
         .with_comments(["/// Joins the items into one string, with a separator between them."])
         .register_into_engine(engine, |items: &mut Array, separator: &str| {
-            items.iter().map(ToString::to_string).join(separator)
+            items.iter().map(super::unset::to_marked_text).join(separator)
         });
 }

@@ -93,7 +93,7 @@ fn script_has_this_value(#[case] script: &str, #[case] expected: &str) {
 #[case("1;\n\"a\".message", "no field named message")]
 #[case("let a = ();\na.keys()", "called on ()")]
 #[case("let a = ();\na.size", "value is missing")]
-#[case("1;\nrun([\"true\"], #{ dry_run: true }).get(\"status\")", "dry_run: false")]
+#[case("1;\nrun([\"true\"], #{ dry_run: true })[\"status\"]", "dry_run: false")]
 #[case("1;\nenv(\"HOME\")", "--allow env")]
 #[case("1;\n\"a\".regex_match(\"(\")", "not a regular expression")]
 #[case("1;\n[\"a\"].sum()", "of type string")]

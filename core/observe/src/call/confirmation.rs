@@ -22,6 +22,11 @@ pub struct PendingConfirmation<'a> {
 }
 
 impl PendingConfirmation<'_> {
+    /// Returns whether the real run would fail, which a dry run can tell without a question.
+    pub fn is_impossible(&self) -> bool {
+        self.ask.is_none()
+    }
+
     /// Asks the user, unless that is done.
     ///
     /// # Errors

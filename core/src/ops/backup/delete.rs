@@ -138,14 +138,15 @@ async fn delete_requested(ctx: &CallContext<'_>, args: Args) -> Result<BackupDel
     }
 
     let report = build_report(&plan, &args, &location);
+    if let Some(confirmation) = ctx.confirmation
+        && (!args.dry_run || (ctx.is_predicted_step() && confirmation.is_impossible()))
+        && plan.refusal.is_none()
+        && (report.changed || report.would_change)
+    {
+        let planned = ResultScreen::new("This is the plan of backup delete:");
+        confirmation.obtain(&planned.with_lines(list_deletions(&plan, &report.removed, "delete")))?;
+    }
     if !args.dry_run {
-        if let Some(confirmation) = ctx.confirmation
-            && plan.refusal.is_none()
-            && report.changed
-        {
-            let planned = ResultScreen::new("This is the plan of backup delete:");
-            confirmation.obtain(&planned.with_lines(list_deletions(&plan, &report.removed, "delete")))?;
-        }
         deleter.delete(ctx, plan).await?;
         return Ok(report);
     }

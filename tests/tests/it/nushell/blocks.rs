@@ -117,9 +117,11 @@ const COMPARED_BLOCKS: &[(&str, &str, &str)] = &[
     ("'2026-01-01T00:00:00+02:00' | into datetime", "$in", "to nuon"),
     ("0x[00 ff]", "$in", "to nuon"),
     ("^printf text", "str upcase", "to nuon"),
-    ("null", "", "to nuon"),
+    ("null", "ignore", "to nuon"),
     ("null", "error make {msg: failed}", "to nuon"),
     ("null", "^false", "to nuon"),
+    ("null", "[1] | each { error make {msg: failed} } | str join", "to nuon"),
+    ("[1] | each { error make {msg: failed} } | str join", "str upcase", "to nuon"),
 ];
 
 #[test]
@@ -135,7 +137,7 @@ fn blocks_pass_values_as_do_does() {
 
     let expected = run_all(&|block| format!("do -c {{|| {block} }} | collect {{|result| $result }}"));
 
-    assert_eq!(expected.as_array().unwrap().iter().filter(|result| *result == "failed").count(), 2, "{expected}");
+    assert_eq!(expected.as_array().unwrap().iter().filter(|result| *result == "failed").count(), 4, "{expected}");
     assert_eq!(run_all(&|block| format!("etcd with {{|| {block} }}")), expected);
     assert_eq!(run_all(&|block| format!("etcd lock /l {{|| {block} }} | get result")), expected);
     assert_eq!(run_all(&|block| format!("etcd change lock work {{|| {block} }} | get result")), expected);
@@ -156,10 +158,16 @@ fn stream_of_a_block_stays_a_stream_and_ends_at_its_error() {
 }
 
 #[rstest]
-fn exit_in_a_block_ends_the_script(#[values("with", "lock /l", "change lock work")] command: &str) {
+#[case("with", "exit 0")]
+#[case("with", "[1] | each { exit 0 }")]
+#[case("with", "[1] | each { exit 0 } | str join")]
+#[case("lock /l", "exit 0")]
+#[case("change lock work", "exit 0")]
+fn exit_in_a_block_ends_the_script(#[case] command: &str, #[case] block: &str) {
     let cluster = TestCluster::start("3.6", without_tls(1));
 
-    let output = cluster.run_nu(&format!("try {{ etcd {command} -P sandbox {{ exit 0 }} }}; print reached"));
+    let output =
+        cluster.run_nu(&format!("try {{ etcd {command} -P sandbox {{ {block} }} | save out }}; print reached"));
 
     assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
     assert_eq!(cluster.run_etcdctl(&["get", "", "--prefix"]), "", "the lock is free");

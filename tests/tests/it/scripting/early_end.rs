@@ -47,6 +47,48 @@ fn script_names_each_member_that_it_leaves_out_of_service() {
 }
 
 #[rstest]
+#[case::rhai(r#"etcd.member_stop("infra2"); try { throw 1; etcd.member_start("infra2"); } catch { }"#)]
+#[case::nushell("etcd with -P sandbox { etcd member stop infra2; try { ^false; etcd member start infra2 } }")]
+fn stopped_member_is_named_after_a_caught_error(#[case] script: &str) {
+    let cluster = TestCluster::start("3.6", without_tls(3));
+
+    let output = if script.starts_with("etcd.") { run_rhai(&cluster, script) } else { cluster.run_nu(script) };
+
+    assert!(output.status.success() && !output.stderr.contains("ended early"), "{output:?}");
+    assert_eq!(output.stderr.matches("infra2 of sandbox may still be stopped").count(), 1, "{output:?}");
+}
+
+#[test]
+fn unset_value_in_a_string_widens_no_change() {
+    let cluster = TestCluster::start("3.6", without_tls(1));
+    cluster.run_etcdctl(&["put", "/app/a", "1"]);
+    let delete = |prefix: &str| {
+        let values = r#"let params = options(#{ tenant: () }); let tenant = env("TENANT");"#;
+        run_rhai(
+            &cluster,
+            &format!(
+                "{values} let p = {prefix}; try {{ etcd.keys(#{{ prefix: p }}); }} catch {{ }} etcd.delete(#{{ prefix: p }});"
+            ),
+        )
+    };
+
+    for prefix in [
+        "`/app/${tenant}`",
+        "`/app/${params.tenant}`",
+        r#""/app/" + tenant"#,
+        r#"tenant + "/app/""#,
+        r#""/app/"; p += tenant"#,
+        r#"["/app", tenant].join("/")"#,
+    ] {
+        let output = delete(prefix);
+        assert!(output.status.code() == Some(1) && output.stderr.contains("is not set"), "{prefix}: {output:?}");
+    }
+    assert_eq!(cluster.run_etcdctl(&["get", "/app/a"]), "/app/a\n1\n");
+    assert!(delete(r#"`/app/${tenant ?? "a"}${()}`; print(`${tenant}`)"#).status.success());
+    assert_eq!(cluster.run_etcdctl(&["get", "/app/a"]), "");
+}
+
+#[rstest]
 #[case::with_fails("etcd with -P sandbox { etcd member stop infra2; error make {msg: failed} }", false)]
 #[case::lock_is_interrupted(
     "etcd change lock work -P sandbox { etcd member stop infra2; touch stopped; sleep 5min }",

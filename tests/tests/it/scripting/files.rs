@@ -97,16 +97,14 @@ fn dry_run_works_before_and_after_the_real_run_and_replaces_no_file() {
     assert_eq!(list_inodes(&out), before);
 
     cluster.write_file("save.rhai", r#"options(#{ dry_run: false }); etcd.snapshot_save("out/forced.db");"#);
-    let output = run_to_success(&cluster, "run --profile sandbox --allow all save.rhai --dry-run");
-    assert!(output.stderr.contains("would fail") && list_inodes(&out) == before, "{output:?}");
+    let output = cluster.run_etcdsh("run --profile sandbox --allow all save.rhai --dry-run");
+    assert!(output.status.code() == Some(1) && output.stderr.contains("already exists"), "{output:?}");
+    assert!(list_inodes(&out) == before, "{output:?}");
 
     let script = r#"options(#{ dry_run: false }); etcd.snapshot_save("new.db"); write_file("none/a", "");"#;
     cluster.write_file("save.rhai", script);
     let output = run_to_success(&cluster, "run --profile sandbox --allow all save.rhai --dry-run");
-    assert!(
-        output.stderr.contains("new.db; a real run") && output.stderr.contains("would fail to write"),
-        "{output:?}"
-    );
+    assert!(!cluster.home().join("new.db").exists() && output.stderr.contains("would fail to write"), "{output:?}");
 }
 
 #[test]
