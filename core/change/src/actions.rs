@@ -2,11 +2,12 @@
 
 pub mod access;
 pub(crate) mod add_member;
-mod adopt_peer_urls;
+pub mod adopt_peer_urls;
 pub(crate) mod apply_transaction;
 pub(crate) mod archive_data;
 pub mod certificates;
 pub mod change_settings;
+pub mod check_clients;
 pub mod check_space;
 pub mod checks;
 pub(crate) mod compact;
@@ -145,6 +146,7 @@ list_actions! {
     checks::CompareHashes = "compare_hashes",
     checks::AwaitHealthy = "await_healthy",
     checks::CheckObject = "check_object",
+    check_clients::CheckClients = "check_clients",
     check_space::CheckSpace = "check_space",
     downgrade::EnableDowngrade = "enable_downgrade",
     downgrade::CancelDowngrade = "cancel_downgrade",

@@ -14,6 +14,7 @@ pub mod shutdowns;
 mod situation;
 mod start_settings;
 mod step;
+pub mod submit;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,11 +44,11 @@ use crate::engine::journal::{JournalEntry, RunJournal};
 use crate::engine::lock::{LockRequest, write_while};
 use crate::engine::shared_lock::RunLock;
 use crate::gate::GateState;
-use crate::plan::guard::{self, ApprovedPlan};
+use crate::plan::guard::ApprovedPlan;
 use crate::plan::hosts::HostClosures;
 use crate::plan::resume::{find_completion, has_begun_replacement};
 use crate::report::{ChangeReport, ChangeStopped, QuorumReport, StepReport};
-use crate::{ChangeOptions, ChangePlan, PlanStep, report_dry_run};
+use crate::{ChangePlan, PlanStep, report_dry_run};
 use step::StepResult;
 
 pub use step::OutcomeUnknown;
@@ -97,29 +98,12 @@ pub struct Executor<'r> {
     readable_hosts: RefCell<BTreeMap<String, etcdsh_host::BootPhase>>,
 }
 
-/// Approves and executes a plan that acts on hosts only, or reports it as a dry run. The cluster need not respond.
-pub async fn run_on_hosts(
-    ctx: &CallContext<'_>,
-    plan: ChangePlan,
-    before: &ClusterView,
-    options: &ChangeOptions,
-    restore: Option<&ClusterRestore>,
-) -> Result<ChangeReport> {
-    if options.dry_run {
-        crate::simulate::preview::warn_of_running_change(ctx, before).await;
-        return Ok(report_dry_run(plan, before, &options.allow));
-    }
-
-    let approved = guard::approve_plan(plan, before, &options.allow)?;
-    execute_plan(ctx, approved, before, options.wait.to_duration(), HostClosures::default(), restore).await
-}
-
 /// Executes a plan.
 ///
 /// # Errors
 /// [`ChangeStopped`], with the report so far, if a step failed or Ctrl-C was pressed; a journal error before anything
 /// was changed; or another change holds the lock.
-pub(crate) fn execute_plan<'a>(
+fn execute_plan<'a>(
     ctx: &'a CallContext<'_>,
     approved: ApprovedPlan,
     before: &'a ClusterView,

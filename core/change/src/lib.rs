@@ -1,6 +1,6 @@
 //! Changes of a cluster: observe, plan, approve, execute. Only the first and the last phase communicate with the
-//! cluster; the others are pure. A plan consists of [`actions`]; [`plan::guard`] approves it, and [`engine`]
-//! executes it.
+//! cluster; the others are pure. A plan consists of [`actions`]; [`submit_plan`] checks it, and has
+//! [`engine`] execute it.
 //!
 //! This crate is internal to etcdsh: its Rust API may change in any version.
 
@@ -45,26 +45,24 @@ use etcdsh_observe::local_history::runs::RaftLogEnd;
 use etcdsh_observe::members::compare_statuses;
 use etcdsh_observe::prediction::assume_started;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
-use etcdsh_observe::replaced_cluster::check_not_replaced;
 use etcdsh_observe::unreachable_cluster::find_other_members;
 use etcdsh_observe::{ClusterView, HostAccess, ObserveDepth, observe_members};
 use futures_util::future::LocalBoxFuture;
 use serde::Serialize;
 
+use crate::actions::ActionTraits;
 use crate::actions::restart_hook::HOOK_PARAMS;
-use crate::actions::{ActionTraits, find_reason_to_skip, predict_after};
-use crate::engine::ClusterChanged;
-use crate::gate::data_checks::{StartIntent, open_disks_for_starts};
+use crate::engine::submit::check_identity;
+use crate::gate::data_checks::StartIntent;
 use crate::gate::stale_plan::ServingQuorum;
 use crate::plan::hosts::observe_member_hosts;
-use crate::report::QuorumReport;
-use crate::simulate::pending_steps::PendingSteps;
-use crate::simulate::rejected_writes::WriteRejection;
 
 pub use actions::ChangeAction;
 pub use actions::access::PasswordRequest;
+pub use engine::submit::{PlanKind, PlanSubmission, submit_plan};
 pub use plan::hosts::HostClosures;
 pub use report::ChangeReport;
+pub use simulate::dry_run::report_dry_run;
 pub use simulate::predicted_steps::{PredictedKeys, has_predicted_write};
 
 etcdsh_base::args! {
@@ -296,8 +294,7 @@ impl<A> ChangeArgs<A> {
         let mut plan = C::plan(&view, inputs)?;
         complete_plan(&mut plan, &view, given, &options);
 
-        plan::hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
-        engine::run_on_hosts(ctx, plan, &view, &options, None).await
+        submit_plan(ctx, plan, &view, PlanSubmission::new(PlanKind::HostsOnly, &options)).await
     }
 
     /// Starts the stopped members that `choose` selects, with their existing data.
@@ -448,7 +445,9 @@ async fn run_change<C: ClusterChange>(
         plan => plan?,
     };
 
-    carry_out(ctx, plan, view, options, requirements.unwrap_or_default().closures, password).await
+    let closures = requirements.unwrap_or_default().closures;
+    let submission = PlanSubmission { closures, password, ..PlanSubmission::new(PlanKind::Ordinary, &options) };
+    submit_plan(ctx, plan, &view, submission).await
 }
 
 /// Observes the members and their hosts. If no member responds, the hosts give the member list.
@@ -492,14 +491,7 @@ fn complete_view<'a>(
     requirements: Option<&'a HostRequirements>,
 ) -> LocalBoxFuture<'a, Result<()>> {
     Box::pin(async move {
-        if let Some(other) = ctx.resume_state()
-            && other.cluster_id != view.cluster_id
-        {
-            return Err(ClusterChanged { planned: other.cluster_id, found: view.cluster_id }.into());
-        }
-        if let Some(cluster) = &ctx.cluster {
-            check_not_replaced(cluster, view)?;
-        }
+        check_identity(ctx, view)?;
         etcdsh_observe::revision_samples::record_revision(ctx.caller_dirs(), view);
 
         if let Some(HostRequirements { closures, extra_members: names }) = requirements {
@@ -515,97 +507,6 @@ fn complete_view<'a>(
             comparison.map_err(Error::mark_not_sent)?.filter(|found| found.differing.len() * 2 < view.voters().count());
         Ok(())
     })
-}
-
-/// Checks a plan, and executes it unless it is a dry run.
-pub fn carry_out<'a>(
-    ctx: &'a CallContext<'_>,
-    mut plan: ChangePlan,
-    view: ClusterView,
-    options: ChangeOptions,
-    closures: HostClosures,
-    password: Option<PasswordRequest>,
-) -> LocalBoxFuture<'a, Result<ChangeReport>> {
-    Box::pin(async move {
-        if password.is_some() && plan.actions().any(|action| find_reason_to_skip(&view, action).is_none()) {
-            PasswordRequest::check_endpoints(ctx)?;
-        }
-
-        let diagnosed = plan::refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
-        ctx.run_cancellable(diagnosed).await.map_err(Error::mark_not_sent)?;
-        if !options.dry_run {
-            open_disks_for_starts(ctx, &view, &plan);
-        }
-        plan::hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
-        plan.repeats_checks = true;
-        if options.dry_run {
-            return complete_dry_run(ctx, plan, &view, &options, password).await;
-        }
-
-        let operation = plan.operation;
-        let needs_lock =
-            plan.has_step(|traits| traits.needs_lock) && !options.allow.contains(&RefusalCode::ChangeUnderWay);
-        let approved = match plan::guard::approve_after_catch_up(plan, &view, &options.allow) {
-            // Another change may have taken the member down, so its progress matters more than the refusal.
-            Err(refused) if needs_lock && refused.refusals.iter().any(|refusal| refusal.code.is_temporary()) => {
-                let running = Box::pin(engine::lock::find_running_change(ctx, &view)).await;
-                return Err(running.map_or_else(|| refused.into(), |holder| holder.refuse(operation)));
-            }
-            result => result?,
-        };
-
-        if let Some(request) = password
-            && ctx.replay().is_none()
-            && approved.plan().actions().any(|action| find_reason_to_skip(&view, action).is_none())
-        {
-            // Nothing else sets it, so it is empty here.
-            let _ = ctx.new_password.set(request.read(ctx)?);
-        }
-
-        let timeout = options.wait.to_duration().max(Duration::from_secs(1));
-        engine::execute_plan(ctx, approved, &view, timeout, closures, None).await
-    })
-}
-
-/// Adds the checks and the predictions that only a dry run needs, and reports it.
-async fn complete_dry_run(
-    ctx: &CallContext<'_>,
-    mut plan: ChangePlan,
-    view: &ClusterView,
-    options: &ChangeOptions,
-    password: Option<PasswordRequest>,
-) -> Result<ChangeReport> {
-    let rejections = ctx.run_cancellable(simulate::rejected_writes::predict_rejections(ctx, view, &plan)).await?;
-    if !ctx.is_predicted_step() {
-        plan.refusals.extend(rejections.iter().map(WriteRejection::to_refusal));
-    }
-    Box::pin(simulate::preview::add_preview(ctx, view, &mut plan, options.wait.to_duration())).await;
-
-    // The dry run of a script has not written its files.
-    if let Some(request @ PasswordRequest { file: Some(_), .. }) = password
-        && !ctx.predicts_result
-        && ctx.replay().is_none()
-        && !plan.steps.is_empty()
-    {
-        request.read(ctx)?;
-    }
-
-    let start = plan.actions().find_map(|action| match action {
-        ChangeAction::AddMember(add) if ctx.predicts_result => add.predict_start(&predict_view(&plan, view)),
-        _ => None,
-    });
-    let pending = Box::pin(PendingSteps::read(ctx, &plan, view)).await;
-    let report = pending.put_into(report_awaiting_catch_up(ctx, &plan, view, &options.allow), view);
-    // The real run gets this error from etcd, after its own checks have passed.
-    if report.ok
-        && ctx.is_predicted_step()
-        && let Some(rejection) = rejections.into_iter().next()
-    {
-        return Err(rejection.into());
-    }
-
-    let member_id = if report.ok { simulate::predicted_steps::record_plan(ctx, &plan, view)? } else { None };
-    Ok(ChangeReport { start, member_id, diff: plan.diff, ..report })
 }
 
 /// Reports the dry run of a change that lacks a host driver: the plan that it would have with one, and the refusal.
@@ -662,33 +563,6 @@ async fn wait_until_members_healthy(
 /// The longest wait for starting members. A small database opens within a second, and an election takes as long. While
 /// a large one opens, observing the member already waits for a response.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Builds the report of a dry run: the plan, its refusals, and the predicted quorum.
-pub fn report_dry_run(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode]) -> ChangeReport {
-    let report = PendingSteps::find(&plan, view).put_into(ChangeReport::new(&plan, view, None), view);
-    let after = predict_view(&plan, view);
-    let refusals =
-        plan::guard::approve_plan(plan, view, allow).err().map(|refused| refused.refusals).unwrap_or_default();
-    ChangeReport { ok: refusals.is_empty(), refusals, after: QuorumReport::from_view(&after), ..report }
-}
-
-/// Builds the report of a dry run whose real run waits for members that lag. A step of a script is not refused for them.
-fn report_awaiting_catch_up(
-    ctx: &CallContext<'_>,
-    plan: &ChangePlan,
-    view: &ClusterView,
-    allow: &[RefusalCode],
-) -> ChangeReport {
-    let report = report_dry_run(plan.clone(), view, allow);
-    if !report.ok && ctx.is_predicted_step() && plan::guard::approve_after_catch_up(plan.clone(), view, allow).is_ok() {
-        return ChangeReport { ok: true, refusals: Vec::new(), ..report };
-    }
-    report
-}
-
-fn predict_view(plan: &ChangePlan, view: &ClusterView) -> ClusterView {
-    plan.steps.iter().fold(view.clone(), |predicted, step| predict_after(&predicted, &step.action))
-}
 
 /// Plans a change, or returns the plan of the interrupted run if all of it is done.
 pub fn plan_change<C: ClusterChange>(

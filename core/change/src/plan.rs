@@ -11,3 +11,4 @@ pub mod refusals;
 pub mod resume;
 pub mod root_password;
 pub(crate) mod stops;
+pub(crate) mod tls_changes;

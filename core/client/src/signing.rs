@@ -29,7 +29,7 @@ use crate::file::to_hex;
 use crate::rpc::CertificateFacts;
 use crate::units::UtcTimestamp;
 pub use issue::{CertificateHolder, GeneratedKey};
-pub use models::{build_model, create_ca};
+pub use models::{build_model, create_ca, create_sibling_ca};
 
 const ALGORITHMS: [(SignatureScheme, AlgorithmIdentifier); 10] = [
     (SignatureScheme::RSA_PKCS1_SHA256, alg_id::RSA_PKCS1_SHA256),
@@ -77,9 +77,10 @@ impl CertificateFacts {
 
     /// Returns whether both have the same subject and key, as a certificate and its renewal do.
     pub fn is_version_of(&self, other: &Self) -> bool {
-        if self.subject != other.subject {
-            return false;
-        }
+        self.subject == other.subject && self.has_key_of(other)
+    }
+
+    pub fn has_key_of(&self, other: &Self) -> bool {
         let Some(own) = self.parse() else { return false };
         other.parse().is_some_and(|other| own.public_key().raw == other.public_key().raw)
     }
@@ -140,6 +141,27 @@ pub fn find_trust_anchor<'t>(
         current = chain.iter().find(|ca| is_issuer(ca))?;
     }
     None
+}
+
+/// Returns the blocks of a PEM file that Go sees. It silently skips a block whose first or last line has anything else,
+/// such as a byte order mark, or the next block after `cat` of a file without a final line end.
+pub fn split_pem(text: &str) -> Vec<&str> {
+    let mut blocks = Vec::new();
+    let mut begun = None;
+    let mut start = 0;
+    for line in text.split_inclusive('\n') {
+        let end = start + line.len();
+        if let Some(label) = line.trim_end().strip_prefix("-----BEGIN ") {
+            begun = Some((start, label));
+        } else if let Some(label) = line.trim_end().strip_prefix("-----END ")
+            && let Some((first, begun_label)) = begun.take()
+            && label == begun_label
+        {
+            blocks.extend(text.get(first..end));
+        }
+        start = end;
+    }
+    blocks
 }
 
 /// Replaces the certificate with this fingerprint in a PEM file, and keeps everything else. Returns none if it is not

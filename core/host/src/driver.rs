@@ -148,6 +148,11 @@ pub trait ProcessControl: MemberLocation {
         Ok(None)
     }
 
+    /// Returns the groups that the definition adds to those of that user, with commas between them.
+    async fn list_further_groups(&self, _: &CallerContext<'_>) -> Result<String> {
+        Ok(String::new())
+    }
+
     /// Returns the end of the log of the member's last process.
     async fn read_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
         let Some(file) = &self.site().log else { return Ok(Vec::new()) };

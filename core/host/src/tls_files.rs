@@ -3,8 +3,10 @@
 mod owner;
 mod put;
 mod read;
+mod routes;
 mod write;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use etcdsh_base::caller_dirs::CallerDirs;
@@ -17,6 +19,10 @@ use crate::machine::HostMachine;
 use crate::settings::EtcdSettings;
 pub use owner::TlsOwner;
 pub use put::{FileContent, FileWrite};
+
+/// The problem of a file in which etcd finds no certificate.
+pub const NO_CERTIFICATE: &str =
+    "contains no certificate in PEM format; each BEGIN and END line must stand alone, without a byte order mark";
 
 /// Where the TLS files of a member come from, according to its driver.
 #[derive(Debug)]
@@ -101,6 +107,11 @@ pub struct TlsFiles {
     pub clock_offset: i64,
     /// The common names that the member accepts from others; any if there are none.
     pub allowed_names: Vec<String>,
+    /// The same for the host names in the certificates of peers, and in those of clients.
+    pub allowed_peer_hosts: Vec<String>,
+    pub allowed_client_hosts: Vec<String>,
+    /// The URLs at which it listens for clients; none if the settings do not show them.
+    pub client_listeners: Vec<String>,
     pub has_gateway: bool,
 }
 
@@ -120,15 +131,24 @@ impl TlsFiles {
 
 /// A host with TLS files.
 #[derive(Debug, Clone)]
-pub struct TlsHost(HostMachine);
+pub struct TlsHost(HostMachine, PlannedFiles);
+
+/// The contents that files would get, by their paths without symbolic links; none for a file that would be removed.
+pub type PlannedFiles = BTreeMap<String, Option<FileContent>>;
 
 impl TlsHost {
     pub fn local(dirs: &CallerDirs) -> Self {
-        TlsHost(HostMachine::new(dirs, None, TimeLimits::default()))
+        TlsHost(HostMachine::new(dirs, None, TimeLimits::default()), PlannedFiles::new())
     }
 
     pub fn of_member(driver: &crate::MemberDriver) -> Self {
-        TlsHost(driver.site().machine.clone())
+        TlsHost(driver.site().machine.clone(), PlannedFiles::new())
+    }
+
+    /// Lets the reading of TLS files see these contents in place of the real ones.
+    #[must_use]
+    pub fn with_planned(self, files: PlannedFiles) -> Self {
+        TlsHost(self.0, files)
     }
 
     pub fn machine_name(&self) -> String {

@@ -34,6 +34,7 @@ pub mod serving_pods;
 pub mod slow_or_down;
 pub mod snapshot;
 pub mod state;
+pub mod tls_prediction;
 pub mod unreachable_cluster;
 pub mod view;
 pub mod write_sample;

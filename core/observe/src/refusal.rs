@@ -93,6 +93,7 @@ etcdsh_base::code_subset! {
         DiskNotMounted = DISK_NOT_MOUNTED,
         SettingNotTuning = SETTING_NOT_TUNING,
         SettingRefused = SETTING_REFUSED,
+        ClientRejected = CLIENT_REJECTED,
     }
 }
 

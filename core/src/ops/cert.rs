@@ -8,7 +8,6 @@ pub(super) mod issuer;
 mod other_files;
 pub(crate) mod renew;
 mod signer;
-mod trust;
 pub(super) mod undo;
 pub(super) mod writes;
 

@@ -1,8 +1,9 @@
 //! The operation `rolling-restart`.
 
 use etcdsh_base::codes;
+use etcdsh_base::concurrent::join_all;
 use etcdsh_base::units::ClosureId;
-use etcdsh_change::actions::certificates::run_replacements;
+use etcdsh_change::actions::certificates::submit_replacements;
 use etcdsh_change::actions::host_maintenance::HostMaintenance;
 use etcdsh_change::actions::reload_ca::CaOutage;
 use etcdsh_change::actions::restart_hook::{HookClosures, RestartHook};
@@ -11,7 +12,10 @@ use etcdsh_change::plan::hosts::NoHostDriver;
 use etcdsh_change::plan::refusals::{EXPECTED_VERSION, refuse_by_tls_files};
 use etcdsh_change::{ChangeArgs, ChangeReport, HostClosures, HostRequirements, PlanStep, complete_plan};
 use etcdsh_host::HostProcessState;
-use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files;
+use etcdsh_host::tls_files::{PlannedFiles, TlsFiles};
+use etcdsh_observe::diagnosis::facts::ClusterFacts;
+use etcdsh_observe::diagnosis::facts::certificates::{gather_tls_files, read_planned_files};
+use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::unreachable_cluster::is_no_response;
 
 use crate::ops::prelude::*;
@@ -31,6 +35,9 @@ args! {
         expect_version: Option<VersionSpec>,
         /// Do nothing if `--members` is an empty list, instead of failing.
         allow_empty: bool,
+        /// Restart only the members whose CA files or settings have changed since their start, and start those that are
+        /// stopped.
+        if_changed: bool,
         /// Closure that runs before each restart. The member is skipped if it returns false, or prints "skip" as its
         /// last line.
         before: Option<ClosureId>,
@@ -130,11 +137,11 @@ impl ClusterChange for RollingRestart {
             return Err(no_response.with_help("hooks and reboots need a member that responds"));
         }
 
-        if let Some((mut plan, view)) =
+        if let Some((mut plan, facts)) =
             ctx.run_cancellable(Box::pin(plan_ca_reload(ctx, &args.args, &no_response))).await?
         {
-            complete_plan(&mut plan, &view, args.given, &args.options);
-            return run_replacements(ctx, plan, &view, &args.options).await;
+            complete_plan(&mut plan, &facts.view, args.given, &args.options);
+            return submit_replacements(ctx, plan, &facts, &args.options).await;
         }
 
         let choose = |view: &ClusterView, args: Args| {
@@ -144,8 +151,16 @@ impl ClusterChange for RollingRestart {
         args.start_stopped(ctx, Self::SPEC.name, choose, is_named, no_response).await
     }
 
-    async fn read_inputs(_: &CallContext<'_>, _: &mut ClusterView, args: Self::Args) -> Result<Self::Args> {
-        Ok(args)
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: Self::Args) -> Result<Self::Args> {
+        if !args.if_changed || args.members.as_ref().is_some_and(Vec::is_empty) {
+            return Ok(args);
+        }
+
+        let members = order_members(view, args.members.as_deref())?;
+        let unchanged = join_all(members.iter().map(|member| is_unchanged(ctx, member))).await;
+        let changed = members.iter().zip(unchanged).filter(|(_, is_unchanged)| !is_unchanged);
+        let members = changed.map(|(member, _)| MemberRef(member.member.id.to_string())).collect();
+        Ok(Args { members: Some(members), allow_empty: true, ..args })
     }
 
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
@@ -180,12 +195,24 @@ impl ClusterChange for RollingRestart {
     }
 }
 
+/// Returns whether a member is shown to run with the CA files and the settings that it would start with.
+async fn is_unchanged(ctx: &CallContext<'_>, member: &MemberView) -> bool {
+    let Ok(Some(host)) = find_driver(ctx, &member.member.name) else { return false };
+    if !member.is_serving() || ctx.replay().is_some() {
+        return false;
+    }
+
+    let is_loaded = |tls: TlsFiles| tls.files.iter().all(|file| !file.is_not_loaded && file.unread.is_none());
+    read_planned_files(ctx, member, PlannedFiles::new(), &[]).await.is_some_and(|read| read.is_ok_and(is_loaded))
+        && host.list_setting_changes(ctx, member.etcd_version()).await.is_ok_and(|changes| changes.is_empty())
+}
+
 /// Plans the restart of members that accept no client, because they have not loaded their renewed CA.
 async fn plan_ca_reload(
     ctx: &CallContext<'_>,
     args: &Args,
     error: &Error,
-) -> Result<Option<(ChangePlan, ClusterView)>> {
+) -> Result<Option<(ChangePlan, ClusterFacts)>> {
     let may_be_ca = error.code() == codes::TLS_CLIENT_CERTIFICATE_REJECTED || is_no_response(error);
     let has_files = ctx.require_settings().is_ok_and(|profile| profile.hosts.is_some() && profile.tls.is_set());
     if !may_be_ca || !has_files || args.expect_version.is_some() {
@@ -211,12 +238,9 @@ async fn plan_ca_reload(
     }
 
     let steps = CaOutage::examine(ctx, &facts).await?.plan_restarts(view, &members);
-    let plan = ChangePlan {
-        steps,
-        refusals: refuse_by_tls_files(&facts, |_| true),
-        ..ChangePlan::new(RollingRestart::SPEC.name, view)
-    };
-    if plan.steps.is_empty() { Ok(None) } else { Ok(Some((plan, facts.view))) }
+    let plan =
+        ChangePlan { steps, refusals: refuse_by_tls_files(&facts), ..ChangePlan::new(RollingRestart::SPEC.name, view) };
+    if plan.steps.is_empty() { Ok(None) } else { Ok(Some((plan, facts))) }
 }
 
 /// Returns the selected members in order: the member that an interrupted run took down, stopped members, learners,

@@ -177,6 +177,7 @@ fn stopped_member_is_started_without_quorum() {
         let members = members.iter().map(|name| etcdsh_base::member::MemberRef((*name).to_owned())).collect();
         let args = rolling_restart::Args {
             allow_empty: false,
+            if_changed: false,
             restart: None,
             members: Some(members),
             settle: ElapsedTime(0),
@@ -221,6 +222,7 @@ fn interrupted_restart_is_finished_first() {
     let restart = |view: &ClusterView| {
         let args = rolling_restart::Args {
             allow_empty: false,
+            if_changed: false,
             restart: None,
             members: None,
             settle: ElapsedTime(0),
@@ -263,6 +265,7 @@ fn invalid_numbers_are_refused() {
     };
     let no_members = rolling_restart::Args {
         allow_empty: false,
+        if_changed: false,
         restart: None,
         members: Some(Vec::new()),
         settle: ElapsedTime(0),

@@ -283,6 +283,7 @@ fn change_without_host_access_is_refused() {
     let plan = |args: Args| MemberReplace::plan(&without_hosts, args.into()).map(drop).unwrap_err();
     let restart = rolling_restart::Args {
         allow_empty: false,
+        if_changed: false,
         restart: None,
         members: None,
         settle: ElapsedTime(0),
@@ -328,6 +329,7 @@ fn followers_are_restarted_before_the_leader() {
     let all = view(members, (1..=3).map(|id| host(id, HostProcessState::Running, data_of(id))).collect());
     let restart = || rolling_restart::Args {
         allow_empty: false,
+        if_changed: false,
         restart: None,
         members: None,
         settle: ElapsedTime(0),

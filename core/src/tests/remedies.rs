@@ -34,7 +34,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 8] = [
         "they need real hosts, which tests/it/hosts has",
         "disk_full unit_changed host_unreachable host_failed host_not_found host_start_configuration host_data_dir host_copy host_triggered \
          host_supervisor_down setting_invalid shutdown_scheduled no_start_at_boot own_host host_shared disk_not_mounted \
-         setting_not_tuning setting_refused",
+         setting_not_tuning setting_refused client_rejected",
     ),
     (
         "they come from findings, which tests/it/diagnosis/remedies.rs has",

@@ -15,6 +15,7 @@ mod saved_logs;
 mod setting_files;
 mod setting_rules;
 mod slow_causes;
+mod tls_prediction;
 mod top;
 mod unexpected_members;
 mod upgrade_check;

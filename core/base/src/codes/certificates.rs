@@ -26,10 +26,10 @@ declare_codes! {
         remedy: "Put the right file in its place before the member starts again.",
     }
     CERT_INVALID = "cert_invalid" {
-        meaning: "A certificate, key, CA or revocation list on a host would keep a member from serving.",
-        remedy: "Correct the file that the message names before the member starts; `cert renew` renews expired \
-            certificates.",
-        allow: Offered(&[JOINS, RESTARTS, STARTS, RESTORES, &["cert issue", "member put-file"]]),
+        meaning: "A certificate, key, CA, revocation list or TLS setting would keep a member from starting, or its peers \
+            or clients from connecting.",
+        remedy: "Correct the file or the setting that the message names; `cert renew` renews expired certificates.",
+        allow: Offered(&[JOINS, RESTARTS, STARTS, RESTORES, &["cert issue", "member put-file", "member update"]]),
     }
     CERT_MANAGED = "cert_managed" {
         meaning: "A platform such as k3s, Talos or OpenShift manages the certificates.",
@@ -60,6 +60,12 @@ declare_codes! {
     CLIENT_CERT_EXPIRING = "client_cert_expiring" {
         meaning: "A client certificate has expired, expires soon, or is not valid yet.",
         remedy: "Check the clock, and renew the certificate with `cert renew` or with the platform that manages it.",
+    }
+    CLIENT_REJECTED = "client_rejected" {
+        meaning: "After a restart that has removed a plain listener or a trusted CA, the member rejects a client that \
+            was connected before.",
+        remedy: "Give that client the https endpoints and a certificate from a trusted CA, and repeat the change.",
+        allow: Offered(&[RESTARTS]),
     }
     CRL_FORMAT_OLD = "crl_format_old" {
         meaning: "A revocation list is in PEM format or of version 1, with which etcd 3.6 and later reject every \

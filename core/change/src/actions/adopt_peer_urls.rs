@@ -1,12 +1,16 @@
-//! Writes the peer URLs at which a member listens since its restart into the member list. Unlike `member update`, this
-//! cannot cut the member off.
+//! Writes the peer URLs at which a member listens since its restart into the member list, and checks that it keeps its
+//! links to its peers.
+
+use std::time::Instant;
 
 use async_trait::async_trait;
 use etcdsh_base::error::{ErrorInfo, Result};
 use etcdsh_base::id::MemberId;
-use etcdsh_observe::refusal::StepRefusal;
+use etcdsh_observe::diagnosis::facts::links::BrokenLinks;
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::state::gather::probe_peer;
 use etcdsh_observe::view::ClusterView;
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits, ServerRejection, UpdatePeerUrls};
@@ -18,6 +22,9 @@ pub struct AdoptPeerUrls {
     pub update: UpdatePeerUrls,
     /// True if this host has reached the member's peer port before, so that it must reach the new one too.
     pub is_probed: bool,
+    /// The peers to which it had a link before its restart.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub linked_peers: Vec<MemberId>,
 }
 
 #[async_trait(?Send)]
@@ -58,6 +65,39 @@ impl Action for AdoptPeerUrls {
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         self.update.perform(step).await
     }
+
+    /// A peer can reject the member for reasons that no file shows, such as the source address of its connections.
+    async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
+        let detail = step.wait_until_shown(|view| self.find_done_reason(view).is_some()).await?;
+        if self.linked_peers.is_empty() || step.allows(RefusalCode::PeerLinkDown) {
+            return Ok(detail);
+        }
+
+        let start = Instant::now();
+        loop {
+            let view = step.observe_members().await?;
+            let broken = BrokenLinks::read(step.ctx, &view).await?;
+            let lost = self.linked_peers.iter().filter(|peer| broken.contains(self.update.id, **peer));
+
+            let name = |id: &MemberId| view.get(*id).map(|listed| listed.member.name.clone()).unwrap_or_default();
+            let peers = lost.map(name).join(" and ");
+            if peers.is_empty() {
+                return Ok(detail);
+            }
+            if start.elapsed() >= step.settle_timeout() {
+                return Err(PeerLinkBroken { member: name(&self.update.id), peers }.into());
+            }
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("with its new peer URL, {member} has lost its connection to {peers}")]
+#[info(code = "peer_link_down", member)]
+#[help("`member logs {member}` shows the cause; a peer certificate needs the address from which its member connects")]
+pub struct PeerLinkBroken {
+    pub member: String,
+    peers: String,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
@@ -77,7 +117,7 @@ mod tests {
     impl ActionSamples for AdoptPeerUrls {
         fn list_samples(view: &ClusterView) -> Vec<Self> {
             let updates = UpdatePeerUrls::list_samples(view).into_iter();
-            updates.map(|update| AdoptPeerUrls { update, is_probed: false }).collect()
+            updates.map(|update| AdoptPeerUrls { update, is_probed: false, linked_peers: Vec::new() }).collect()
         }
     }
 }

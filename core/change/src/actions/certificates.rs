@@ -12,47 +12,34 @@ use etcdsh_base::units::escape_word;
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_host::tls_files::TlsHost;
 use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::diagnosis::facts::ClusterFacts;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::view::{ClusterView, MemberView};
 use serde::{Deserialize, Serialize};
 
 use crate::actions::recover_cluster::predict_quorum;
 use crate::actions::{Action, ActionTraits};
-use crate::engine::{RunningStep, StepEffect, assess_shown, execute_plan};
+use crate::engine::{RunningStep, StepEffect, assess_shown};
 use crate::gate::wait::{StartWait, is_rejected_login};
-use crate::plan::hosts::{check_hosts_ready, find_foreign_data, require_driver};
-use crate::plan::{guard, refusals};
-use crate::{ChangeOptions, ChangePlan, ChangeReport, HostClosures, report_awaiting_catch_up};
+use crate::plan::hosts::{find_foreign_data, require_driver};
+use crate::{ChangeOptions, ChangePlan, ChangeReport, HostClosures, PlanKind, PlanSubmission, submit_plan};
 
 /// The time for which a restarted member must serve, as in `rolling-restart`.
 pub const SETTLE_TIME: Duration = Duration::from_secs(5);
 
-/// Checks a plan that replaces files, and executes it unless it is a dry run. Its own refusals judge the new TLS files.
-pub async fn run_replacements(
+/// Submits a plan that replaces files. `facts` has the files as they are.
+pub async fn submit_replacements(
     ctx: &CallContext<'_>,
-    mut plan: ChangePlan,
-    view: &ClusterView,
+    plan: ChangePlan,
+    facts: &ClusterFacts,
     options: &ChangeOptions,
 ) -> Result<ChangeReport> {
-    let of_new_files = std::mem::take(&mut plan.refusals);
-    ctx.run_cancellable(refusals::add_refusals(ctx, view, &mut plan, options.dry_run)).await?;
-    let of_files = [RefusalCode::PeerCertExpired, RefusalCode::CertNameMismatch, RefusalCode::CertInvalid];
-    plan.refusals.retain(|refusal| !of_files.contains(&refusal.code));
-    plan.refusals.extend(of_new_files);
-
-    check_hosts_ready(ctx, view, &mut plan, &options.allow).await?;
-    if options.dry_run {
-        crate::simulate::preview::warn_of_running_change(ctx, view).await;
-        let report = report_awaiting_catch_up(ctx, &plan, view, &options.allow);
-        if report.ok {
-            crate::simulate::predicted_steps::record_files(ctx, &plan)?;
-        }
-        return Ok(report.with_summary(&ctx.name_source()));
-    }
-
-    let approved = guard::approve_after_catch_up(plan, view, &options.allow)?;
     let closures = HostClosures { settle: SETTLE_TIME, ..HostClosures::default() };
-    execute_plan(ctx, approved, view, options.wait.to_duration().max(Duration::from_secs(1)), closures, None).await
+    let submission =
+        PlanSubmission { closures, tls_files: Some(facts), ..PlanSubmission::new(PlanKind::Files, options) };
+
+    let report = submit_plan(ctx, plan, &facts.view, submission).await?;
+    Ok(if options.dry_run { report.with_summary(&ctx.name_source()) } else { report })
 }
 
 /// Returns the host of a member, or without one, the host of the profile's files.

@@ -70,7 +70,15 @@ mod tests {
     impl ActionSamples for PutFiles {
         fn list_samples(_view: &ClusterView) -> Vec<Self> {
             let after = Some("1".to_owned());
-            let file = FileWrite { path: "/a".into(), before: None, after, mode: 0o644, owner: None, content: None };
+            let file = FileWrite {
+                path: "/a".into(),
+                before: None,
+                after,
+                mode: 0o644,
+                owner: None,
+                resets_access: false,
+                content: None,
+            };
             vec![PutFiles { member: None, files: vec![file] }]
         }
     }

@@ -11,22 +11,22 @@ use etcdsh_base::value::Record;
 use etcdsh_host::{DataOwner, HostProcessState, MemberDriver};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
-use etcdsh_observe::replaced_cluster::check_not_replaced;
 use etcdsh_observe::unreachable_cluster::{has_running_quorum, is_no_response, is_process_running, view_of_hosts};
 use etcdsh_observe::view::{ClusterView, MemberView};
 use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits, ChangeAction, StartMember};
 use crate::engine::lock::write_while;
-use crate::engine::{ClusterChanged, Executor, RunningStep, StepEffect, assess_shown, run_on_hosts};
+use crate::engine::submit::check_identity;
+use crate::engine::{Executor, RunningStep, StepEffect, assess_shown};
 use crate::gate::data_checks::StartIntent;
 use crate::gate::host_checks::{PlannedStart, check_startable};
 use crate::gate::mount_checks::explain_by_mounts;
 use crate::gate::wait::StartWait;
 use crate::plan::guard::check_action;
-use crate::plan::hosts::{check_hosts_ready, require_driver};
+use crate::plan::hosts::require_driver;
 use crate::report::ChangeReport;
-use crate::{ChangeOptions, ChangePlan, complete_plan};
+use crate::{ChangeOptions, ChangePlan, PlanKind, PlanSubmission, complete_plan, submit_plan};
 
 /// Starts stopped members with their existing data. `choose` selects the members, which the user may have named.
 ///
@@ -50,11 +50,7 @@ pub(crate) async fn start_stopped(
     }
     complete_plan(&mut plan, &view, given, &options);
 
-    // A recording has only the checks for the start of a new member.
-    if ctx.replay().is_none() {
-        check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
-    }
-    run_on_hosts(ctx, plan, &view, &options, None).await
+    submit_plan(ctx, plan, &view, PlanSubmission::new(PlanKind::HostsOnly, &options)).await
 }
 
 /// Reads the cluster from its hosts. Returns none if they have no member list, or stopped members do not explain the
@@ -75,12 +71,7 @@ pub(crate) async fn read_stopped_cluster(ctx: &CallContext<'_>, unanswered: &Err
         return Ok(None);
     }
 
-    if let Some(other) = ctx.resume_state().filter(|state| state.cluster_id != view.cluster_id) {
-        return Err(ClusterChanged { planned: other.cluster_id, found: view.cluster_id }.into());
-    }
-    if let Some(cluster) = &ctx.cluster {
-        check_not_replaced(cluster, &view)?;
-    }
+    check_identity(ctx, &view)?;
     Ok(Some(view))
 }
 

@@ -129,8 +129,14 @@ impl Executor<'_> {
         if self.may_restart_serving_member(action) {
             Box::pin(self.await_shutdowns()).await.map_err(Error::mark_not_sent)?;
         }
-        // A problem of the next member must not keep the last one from its hook.
-        if self.needs_recheck.get() && !matches!(action, ChangeAction::Hook(RestartHook::RunAfter(_))) {
+        // A problem of the next member must not keep the last one from the steps that complete its restart.
+        let completes_restart = matches!(
+            action,
+            ChangeAction::Hook(RestartHook::RunAfter(_))
+                | ChangeAction::AdoptPeerUrls(_)
+                | ChangeAction::CheckClients(_)
+        );
+        if self.needs_recheck.get() && !completes_restart {
             Box::pin(self.recheck_before(step, number)).await.map_err(Error::mark_not_sent)?;
         }
 

@@ -22,18 +22,21 @@ use crate::actions::{
     AddMember, MemberDowntime, RemoveMember, RestartMember, UpdatePeerUrls, find_reason_to_skip, predict_after,
 };
 use crate::plan::guard::{refuse_as_server, refuse_not_reached};
+use crate::plan::tls_changes::apply_edits;
 use crate::{ChangeAction, ChangePlan};
 
 /// The argument of a plan that names the version with which its members restart.
 pub const EXPECTED_VERSION: &str = "expect_version";
 
 /// Adds the refusals that follow from findings. Requests are sent only for plans that start, stop or move a member.
+/// Returns the facts with which members would start, if the plan starts one.
 pub async fn add_refusals(
     ctx: &CallContext<'_>,
     view: &ClusterView,
     plan: &mut ChangePlan,
     is_dry_run: bool,
-) -> Result<()> {
+) -> Result<Option<ClusterFacts>> {
+    let mut gathered = None;
     let mut refusals = Vec::new();
     let mut closed = Vec::new();
 
@@ -41,7 +44,8 @@ pub async fn add_refusals(
         |action: &ChangeAction| action.as_restart().is_some() || matches!(action, ChangeAction::AddMember(_));
     // Without a quorum, the guards refuse everything except starting members.
     if view.accepts_writes() && list_actions(view, plan).any(is_start) {
-        let facts = gather_ports(ctx, view).await?;
+        let mut facts = gather_ports(ctx, view).await?;
+        Box::pin(apply_edits(ctx, plan, &mut facts)).await;
         for found in check_tls(&facts).into_iter().filter(|found| found.unchecked.is_some()) {
             ctx.warn(found.message);
         }
@@ -54,6 +58,7 @@ pub async fn add_refusals(
 
         let is_closed = |found: &ClusterFinding| found.code == FindingCode::PEER_URL_UNREACHABLE;
         closed.extend(run_checks(&facts).into_iter().filter(is_closed).filter_map(|found| found.member_id));
+        gathered = Some(facts);
     }
 
     if view.accepts_writes() && list_actions(view, plan).any(|action| find_lost_voter(view, action).is_some()) {
@@ -71,7 +76,7 @@ pub async fn add_refusals(
     }
 
     plan.refusals.extend(refusals);
-    Ok(())
+    Ok(gathered)
 }
 
 /// Returns the actions of a plan that have not been applied yet.
@@ -125,13 +130,12 @@ fn is_repaired(plan: &ChangePlan, member: &MemberView, code: RefusalCode) -> boo
     own.any(|action| matches!(action, ChangeAction::Settings(step) if step.outdates_refusal(code)))
 }
 
-/// Returns the faults in the certificates of some members as refusals.
-pub fn refuse_by_tls_files(facts: &ClusterFacts, is_affected: impl Fn(&Member) -> bool) -> Vec<StepRefusal> {
+/// Returns the faults in the members' certificates as refusals of their restarts.
+pub fn refuse_by_tls_files(facts: &ClusterFacts) -> Vec<StepRefusal> {
     let mut refusals = Vec::new();
     for found in check_tls(facts) {
         if let Some((code, _)) = found.refusal
             && let Some(MemberView { member, .. }) = found.member_id.and_then(|id| facts.view.get(id))
-            && is_affected(member)
         {
             let message = format!("{}: {}", member.display_name(), found.message);
             refusals.push(StepRefusal { code, message, remedy: found.remedy });

@@ -10,6 +10,7 @@ const STEP_WORDS: &[(&str, &str, &str)] = &[
     ("await_healthy", "wait until {} is healthy", ""),
     ("cancel_downgrade", "cancel the downgrade", "cancelled the downgrade"),
     ("check_certificates", "compare the served certificates", ""),
+    ("check_clients", "check that {} rejects no client", ""),
     ("check_object", "check {}", ""),
     ("check_space", "check the free space", ""),
     ("check_unused", "check that no client has written to {}", ""),

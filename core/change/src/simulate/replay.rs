@@ -177,6 +177,11 @@ pub(crate) fn check_host(
     action: &ChangeAction,
     allow: &[RefusalCode],
 ) -> Result<()> {
+    // A start with existing data has the same word as that of a new member, whose checks the recording has.
+    if matches!(action, ChangeAction::WithoutQuorum(_)) {
+        return Ok(());
+    }
+
     let answer = name_host_check(view, action).and_then(|name| replay.lock().answers.get(&name).cloned());
     let Some(Err(failure)) = answer else { return Ok(()) };
     let is_waived = allow.iter().any(|code| code.word() == failure.code) || find_reason_to_skip(view, action).is_some();

@@ -76,9 +76,10 @@ impl CertificateFacts {
         })
     }
 
-    /// Reads the valid certificates of a PEM file.
+    /// Reads the valid certificates that etcd sees in a PEM file.
     pub fn parse_pem(text: &str) -> Vec<Self> {
-        CertificateDer::pem_slice_iter(text.as_bytes()).map_while(|der| Self::from_der(&der.ok()?)).collect()
+        let parse = |block: &str| Self::from_der(&CertificateDer::from_pem_slice(block.as_bytes()).ok()?);
+        crate::signing::split_pem(text).into_iter().filter_map(parse).collect()
     }
 
     /// Returns whether its extended key usage, if it has one, allows a client to present it.

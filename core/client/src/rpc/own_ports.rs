@@ -6,7 +6,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 
-const KEPT_CONNECTIONS: usize = 256;
+const KEPT_CONNECTIONS: usize = 4096;
 
 /// The last connections that were opened. One for a page of metrics is closed too soon to be found in another way.
 static DIALED: Mutex<VecDeque<(Instant, (u16, u16))>> = Mutex::new(VecDeque::new());
@@ -31,6 +31,11 @@ impl OwnPorts {
         }
         self.ports
     }
+}
+
+/// Lists the local ports of the last connections, also of those that are closed.
+pub fn list_dialed_ports() -> BTreeSet<u16> {
+    DIALED.lock().iter().map(|(_, (local, _))| *local).collect()
 }
 
 pub(super) fn note_connection(stream: &TcpStream) {

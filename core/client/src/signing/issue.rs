@@ -18,6 +18,8 @@ use super::{
 };
 use crate::rpc::CertificateFacts;
 
+/// The OID of the organizational unit, as DER.
+const UNIT_OID: &[u8] = &[6, 3, 0x55, 4, 11];
 /// The OIDs of the common name, the subject and authority key identifiers, and the extended key usage, as DER.
 const COMMON_NAME_OID: &[u8] = &[6, 3, 0x55, 4, 3];
 const KEY_ID_OID: &[u8] = &[6, 3, 0x55, 0x1d, 0x0e];
@@ -81,6 +83,8 @@ impl GeneratedKey {
 pub struct CertificateHolder<'h> {
     pub key: &'h GeneratedKey,
     pub common_name: Option<&'h str>,
+    /// True if that name becomes the organizational unit, so that the subject has no common name.
+    pub omits_common_name: bool,
     /// True if it is presented both as a server and as a client.
     pub needs_both_usages: bool,
 }
@@ -104,7 +108,8 @@ impl PrivateKey {
         };
         *issuer = ca.parse()?.subject().as_raw().to_vec();
         if let Some(name) = holder.common_name {
-            *subject = replace_common_name(subject, name)?;
+            *subject =
+                replace_common_name(subject, name, if holder.omits_common_name { UNIT_OID } else { COMMON_NAME_OID })?;
         }
         *key = holder.key.key.0.public_key()?.to_vec();
 
@@ -117,18 +122,29 @@ impl PrivateKey {
         let new = self.sign_fields(fields, true, terms)?;
         if new.is_signed_by(ca) && holder.key.key.belongs_to(&new) { Some(new) } else { None }
     }
+
+    /// Gives a self-signed certificate this key in place of its own.
+    pub(super) fn sign_as_own(&self, model: &CertificateFacts, terms: RenewalTerms<'_>) -> Option<CertificateFacts> {
+        let mut fields = split_sequence(split_sequence(&model.der)?.first()?)?;
+        let [_version, _serial, _algorithm, _issuer, _validity, _subject, key, ..] = &mut fields[..] else {
+            return None;
+        };
+        *key = self.0.public_key()?.to_vec();
+        self.sign_fields(fields, true, terms)
+    }
 }
 
-fn replace_common_name(subject: &[u8], name: &str) -> Option<Vec<u8>> {
+/// Replaces the common name by an attribute with this OID.
+fn replace_common_name(subject: &[u8], name: &str, oid: &[u8]) -> Option<Vec<u8>> {
+    let attribute = join_sequence(&[oid.to_vec(), encode(TAG_UTF8STRING, PCBit::Primitive, name.as_bytes())]);
+    let new = encode(TAG_SET, PCBit::Constructed, &attribute);
+
     let mut parts = split_sequence(subject)?;
     parts.retain(|part| {
         let attribute = read_content(part).and_then(|set| read_content(&set));
-        !attribute.is_some_and(|attribute| attribute.starts_with(COMMON_NAME_OID))
+        *part != new && !attribute.is_some_and(|attribute| attribute.starts_with(COMMON_NAME_OID))
     });
-
-    let attribute =
-        join_sequence(&[COMMON_NAME_OID.to_vec(), encode(TAG_UTF8STRING, PCBit::Primitive, name.as_bytes())]);
-    parts.push(encode(TAG_SET, PCBit::Constructed, &attribute));
+    parts.push(new);
     Some(join_sequence(&parts))
 }
 

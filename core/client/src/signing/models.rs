@@ -5,7 +5,7 @@ use rcgen::{
     KeyUsagePurpose,
 };
 
-use super::{GeneratedKey, RenewalTerms};
+use super::{GeneratedKey, PrivateKey, RenewalTerms};
 use crate::rpc::CertificateFacts;
 
 /// Returns a model for [`super::PrivateKey::issue_like`]: that of a member, or else that of a client.
@@ -36,4 +36,12 @@ pub fn create_ca(common_name: &str, terms: RenewalTerms<'_>) -> Option<(Certific
     let pair = KeyPair::from_pem(str::from_utf8(key.expose_pem()).ok()?).ok()?;
     let undated = CertificateFacts::from_der(params.self_signed(&pair).ok()?.der())?;
     Some((key.to_signer().renew(&undated, &undated, terms)?, key))
+}
+
+/// Creates a root CA with the key and the dates of another one. A certificate names its issuer in its signed part, so
+/// whoever trusts only one of the two rejects the certificates of the other.
+pub fn create_sibling_ca(common_name: &str, other: &CertificateFacts, key: &PrivateKey) -> Option<CertificateFacts> {
+    let terms = RenewalTerms { not_before: other.not_before, not_after: other.not_after, added_names: &[] };
+    let (model, _) = create_ca(common_name, terms)?;
+    key.sign_as_own(&model, terms)
 }

@@ -19,12 +19,13 @@ const ANY_FILE: u64 = 1 << 1;
 
 /// Prints those of the paths `$5` in the directory `$1` that the user `$2`, with the group `$3` and the further groups
 /// `$4`, may not both read and use as the option `$6` of `test` says. It prints nothing if it cannot become that user.
+/// Without `$4`, the user has its usual groups and those in `$7`.
 ///
 /// A container does not see the directories above `$1`, so they do not count. An ID without known groups may be that
 /// of a container too, and is assumed to have the group of the directory.
 const ACCESS_SCRIPT: &str = r#"cd "$1" || exit
 case $2 in *[!0-9]*) groups=${4:-$(id -G "$2" | tr ' ' ,)} ;; *) groups=${4:-$(stat -c %g .)} ;; esac
-as="setpriv --reuid $2 --regid ${3:-${groups%%,*}} --groups $groups"
+as="setpriv --reuid $2 --regid ${3:-${groups%%,*}} --groups $groups${7:+,$7}"
 [ "$(id -u)" != "$2" ] || as=
 $as true || exit
 for path in $5; do $as test -r "$path" -a "$6" "$path" -a -x . || ! test -e "$path" || echo "$path"; done"#;
@@ -260,9 +261,9 @@ impl MemberDriver {
         places: &[(String, &str)],
     ) -> Result<Option<(String, String)>> {
         let Some(user) = find_etcd_user(&**self, ctx).await? else { return Ok(None) };
-        let groups = match &user.evidence {
-            UserEvidence::Process { groups, may_use_any_file: false } => groups,
-            UserEvidence::Configuration if !is_root(&user.owner) => "",
+        let (groups, further) = match &user.evidence {
+            UserEvidence::Process { groups, may_use_any_file: false } => (groups.as_str(), String::new()),
+            UserEvidence::Configuration if !is_root(&user.owner) => ("", self.list_further_groups(ctx).await?),
             _ => return Ok(None),
         };
 
@@ -270,7 +271,8 @@ impl MemberDriver {
         let (name, group) = split_owner(&user.owner);
         let option = if access == FileAccess::Write { "-w" } else { "-r" };
         for (directory, patterns) in places {
-            let words = ["sh", "-c", ACCESS_SCRIPT, READING, directory, name, group, groups, patterns, option];
+            let words =
+                ["sh", "-c", ACCESS_SCRIPT, READING, directory, name, group, groups, patterns, option, &further];
             if let Some(denied) = machine.run_query(ctx, &words).await?.stdout_text().lines().next() {
                 let path = format!("{directory}/{denied}");
                 return Ok(Some((name.to_owned(), path.trim_end_matches("/.").to_owned())));

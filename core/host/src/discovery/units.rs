@@ -17,7 +17,7 @@ use crate::settings::unit_command::expand_variables;
 use crate::settings::{EtcdSettings, file_name, find_flag, is_container_engine, split_assignments, split_script};
 use crate::{DataOwner, HostProcessState};
 
-const PROPERTIES: &str = "Id,LoadState,ActiveState,Job,MainPID,ExecStart,Environment,EnvironmentFiles,BindPaths,BindReadOnlyPaths,WorkingDirectory,RootDirectory";
+const PROPERTIES: &str = "Id,LoadState,ActiveState,Job,MainPID,ExecStart,Environment,EnvironmentFiles,UnsetEnvironment,BindPaths,BindReadOnlyPaths,WorkingDirectory,RootDirectory";
 
 pub(super) async fn read_unit(ctx: &CallerContext<'_>, node: &NodeAccess, unit: &str) -> Result<UnitState> {
     Ok(UnitState::parse(&node.query(ctx, &["systemctl", "--no-pager", "show", "-p", PROPERTIES, "--", unit]).await?))

@@ -45,7 +45,7 @@ pub(crate) use unit_state::{UnitState, parse_volumes};
 
 /// The time that a process may take to end after its unit has stopped.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-const UNIT_PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,Job,ExecStart,Environment,EnvironmentFiles,InvocationID,BindPaths,BindReadOnlyPaths,TriggeredBy,NeedDaemonReload,RefuseManualStart,RefuseManualStop,NRestarts,User,Group,DynamicUser,WorkingDirectory,FragmentPath,DropInPaths,ExecMainStatus";
+const UNIT_PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,Job,ExecStart,Environment,EnvironmentFiles,UnsetEnvironment,InvocationID,BindPaths,BindReadOnlyPaths,TriggeredBy,NeedDaemonReload,RefuseManualStart,RefuseManualStop,NRestarts,User,Group,SupplementaryGroups,DynamicUser,WorkingDirectory,FragmentPath,DropInPaths,ExecMainStatus";
 /// The command that makes systemd read changed units.
 pub(crate) const DAEMON_RELOAD: [&str; 3] = ["systemctl", "--no-ask-password", "daemon-reload"];
 /// The names of our files in the unit's drop-in directory. Drop-ins are read in alphabetical order, and `~` sorts after
@@ -276,6 +276,10 @@ impl ProcessControl for SystemdDriver {
         // Another program may switch to another user.
         let runs_etcd = line.first().is_some_and(|program| program.ends_with("/etcd"));
         Ok(runs_etcd.then(|| "0".to_owned()))
+    }
+
+    async fn list_further_groups(&self, ctx: &CallerContext<'_>) -> Result<String> {
+        Ok(self.read_unit_state(ctx).await?.get("SupplementaryGroups").replace(' ', ","))
     }
 
     async fn read_log_history(&self, ctx: &CallerContext<'_>, count: usize) -> Result<String> {

@@ -137,7 +137,7 @@ struct SocketCounters {
 }
 
 /// Members on one host may differ only in the address that they listen on. An advertised one may not be the host's.
-fn list_listeners(listen_urls: Option<&str>, client_urls: &[String]) -> Vec<SocketAddr> {
+pub(super) fn list_listeners(listen_urls: Option<&str>, client_urls: &[String]) -> Vec<SocketAddr> {
     let advertised = client_urls.join(",");
     let mut listeners = Vec::new();
 
@@ -152,7 +152,7 @@ fn list_listeners(listen_urls: Option<&str>, client_urls: &[String]) -> Vec<Sock
     listeners
 }
 
-fn is_accepted(local: SocketAddr, listeners: &[SocketAddr]) -> bool {
+pub(super) fn is_accepted(local: SocketAddr, listeners: &[SocketAddr]) -> bool {
     listeners
         .iter()
         .any(|listener| *listener == local || (listener.ip().is_unspecified() && listener.port() == local.port()))

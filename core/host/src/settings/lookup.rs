@@ -5,6 +5,7 @@ use itertools::Itertools;
 use super::command_line::WordSource;
 use super::known::{find_exact_setting, is_same_setting};
 use super::{EtcdSettings, StartSetting, file_name};
+use crate::SettingEdit;
 use crate::releases::SettingOrigin;
 use crate::settings::files::config_file::replace_setting;
 
@@ -47,6 +48,11 @@ impl EtcdSettings {
         self.config_file.as_deref()
     }
 
+    /// Returns whether a setting has this path as its value.
+    pub fn names_file(&self, path: &str) -> bool {
+        self.all.iter().any(|setting| setting.value == path) || self.config_path() == Some(path)
+    }
+
     /// Returns whether a setting that is missing here has its default.
     pub fn is_complete(&self) -> bool {
         if self.config_file.is_some() { !self.config_text.is_empty() } else { !self.hides_variables }
@@ -65,6 +71,16 @@ impl EtcdSettings {
         self.all.retain(|setting| setting.origin != origin || !is_same_setting(&setting.name, name));
         self.all.extend(value.map(|value| StartSetting { name: name.to_owned(), value: value.to_owned(), origin }));
         self.all.sort_by_key(|setting| setting.origin != SettingOrigin::Flag);
+        self
+    }
+
+    /// Lets some values apply, wherever they would be written. The result serves only for [`Self::get`].
+    pub(crate) fn with_values(mut self, edits: &[SettingEdit]) -> Self {
+        for SettingEdit { name, value } in edits {
+            self.all.retain(|setting| !is_same_setting(&setting.name, name));
+            let origin = SettingOrigin::File;
+            self.all.extend(value.clone().map(|value| StartSetting { name: name.clone(), value, origin }));
+        }
         self
     }
 

@@ -1,6 +1,8 @@
 //! Finds the settings with which etcd would exit, and those that it would ignore. A wrong refusal blocks an operator, so
 //! only what real servers reject is fatal, and what cannot be seen is not judged.
 
+mod combinations;
+
 use etcdsh_base::units::escape_word;
 use etcdsh_base::version::Version;
 use itertools::Itertools;
@@ -14,7 +16,7 @@ use super::values::{
     convert_setting_value, describe_readable_form, is_readable_node, is_readable_value, is_same_value,
     normalize_setting_value, parse_duration, parse_feature_gates, parse_number,
 };
-use super::yaml::YamlValue;
+use super::yaml::{YamlNode, YamlValue};
 use super::{CONFIG_FILE, EtcdSettings, StartSetting, variable_for_flag};
 use crate::releases::{
     GATES_OF_FLAGS, OTHER_GATES, ReleaseRange, SettingEffect, SettingOrigin, find_unsupported, predates_setting,
@@ -37,11 +39,13 @@ const POSITIVE: [&str; 3] = [HEARTBEAT, ELECTION, "compact-hash-check-time"];
 const GATES: &str = "feature-gates";
 /// The settings that a config file can have only since a later release than their flags.
 const LATER_KEYS: [(&str, Version); 4] = [
-    ("client-cert-allowed-hostname", Version::new(3, 5, 0)),
-    ("peer-cert-allowed-cn", Version::new(3, 5, 0)),
-    ("peer-cert-allowed-hostname", Version::new(3, 5, 0)),
+    ("client-cert-allowed-hostname", Version::new(3, 5, 14)),
+    ("peer-cert-allowed-cn", Version::new(3, 5, 14)),
+    ("peer-cert-allowed-hostname", Version::new(3, 5, 14)),
     ("experimental-peer-skip-client-san-verification", Version::new(3, 6, 0)),
 ];
+/// From this release on, a config file has the allowed names as lists.
+const FIRST_WITH_NAME_LISTS: Version = Version::new(3, 5, 15);
 /// A value with one of these may be changed by a shell or by systemd before etcd gets it.
 const UNRESOLVED: [char; 11] = ['$', '%', '`', '\\', '<', '>', '|', '&', ';', '(', ')'];
 
@@ -192,7 +196,7 @@ impl EtcdSettings {
             self.check_log_outputs(),
             self.check_rotation(version),
         ];
-        for problem in relations.into_iter().flatten() {
+        for problem in relations.into_iter().flatten().chain(self.check_combinations(version)) {
             if problems.iter().all(|known| known.name != problem.name || !known.is_fatal) {
                 problems.push(problem);
             }
@@ -264,7 +268,8 @@ impl EtcdSettings {
         }
         if !config.is_valid() {
             let problem = format!("its config file {file} is not valid YAML");
-            let remedy = "check the file's indentation and quotes, and that a space follows each colon".to_owned();
+            let remedy =
+                "check the file's indentation, tabs and quotes, and that a space follows each colon".to_owned();
             return Some(SettingProblem::fatal(&setting, problem, remedy));
         }
 
@@ -415,7 +420,12 @@ impl EtcdSettings {
             SettingOrigin::File if is_skipped_key(name, version) => return None,
             SettingOrigin::File => {
                 let entries = config.list_entries();
-                is_readable_node(name, &entries.iter().rfind(|found| found.is_read && found.name == *name)?.entry.node)
+                let node = &entries.iter().rfind(|found| found.is_read && found.name == *name)?.entry.node;
+                if name.contains("-allowed-") && version < FIRST_WITH_NAME_LISTS {
+                    node.items().is_empty()
+                } else {
+                    is_readable_node(name, node) && !is_forbidden_empty(name, node, version)
+                }
             }
             _ if value.is_empty() => return None,
             SettingOrigin::Flag if self.foreign_flags.contains(name) && !known.is_tuning => return None,
@@ -582,6 +592,11 @@ impl EtcdSettings {
         }
         problems
     }
+}
+
+/// An empty text in a config file replaces the default, which these settings need.
+fn is_forbidden_empty(name: &str, node: &YamlNode, version: Version) -> bool {
+    node.text() == Some("") && (name == "logger" || (name == MODE && version >= Version::new(3, 6, 0)))
 }
 
 /// Checks the names of the feature gates. A later release may have more.

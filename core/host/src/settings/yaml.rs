@@ -1,11 +1,12 @@
 //! The first document of a YAML file, as a tree whose nodes have their places in the text. Config files and manifests
 //! are read and edited through it.
 
-use std::collections::HashMap;
+use std::borrow::Cow;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::rc::Rc;
 
-use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, StrInput, StructureStyle};
+use serde_saphyr::granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, StrInput, StructureStyle};
 
 use crate::settings::files::text::{BOM, slice};
 
@@ -79,23 +80,75 @@ pub(crate) struct YamlFile {
     pub(crate) error: Option<String>,
 }
 
-impl YamlFile {
-    pub(crate) fn parse(text: &str) -> Self {
-        let body = text.strip_prefix(BOM).unwrap_or(text);
-        let mut reader = NodeReader {
-            text,
-            offset: text.len() - body.len(),
-            events: Parser::new_from_str(body),
-            anchors: HashMap::new(),
-            last_span: 0..0,
-            error: None,
-        };
+/// Stands for `\'` while a text is parsed: the escape of the same length, and the character that it gives.
+const QUOTE_STAND_IN: (&str, char) = ("\\a", '\x07');
 
-        let root = reader.read_node().unwrap_or_default();
-        // There may still be an error before the end of the document.
-        reader.read_node();
-        YamlFile { root, error: reader.error }
+impl YamlFile {
+    /// Reads a text as etcd's YAML library does, which differs from the standard in a few points.
+    pub(crate) fn parse(text: &str) -> Self {
+        let mut standard = Cow::Borrowed(text);
+        loop {
+            let (root, error) = read_document(&standard);
+            if let Some(rewritten) = error.as_ref().and_then(|error| rewrite_lenient_form(&standard, error)) {
+                standard = Cow::Owned(rewritten);
+                continue;
+            }
+
+            let error = error.map(|error| error.to_string()).or_else(|| find_rejected_form(text, &root));
+            return YamlFile { root, error };
+        }
     }
+}
+
+fn measure_bom(text: &str) -> usize {
+    if text.starts_with(BOM) { BOM.len_utf8() } else { 0 }
+}
+
+fn read_document(text: &str) -> (YamlNode, Option<ScanError>) {
+    let offset = measure_bom(text);
+    let events = Parser::new_from_str(slice(text, offset..text.len()));
+    let mut reader = NodeReader { text, offset, events, anchors: HashMap::new(), last_span: 0..0, error: None };
+
+    let root = reader.read_node().unwrap_or_default();
+    // There may still be an error before the end of the document.
+    reader.read_node();
+    (root, reader.error)
+}
+
+/// Replaces a form that only etcd accepts by a standard one of the same length, so that all places stay the same.
+fn rewrite_lenient_form(text: &str, error: &ScanError) -> Option<String> {
+    let (before, rest) = text.split_at_checked(error.marker().byte_offset()? + measure_bom(text))?;
+    let line = rest.lines().next()?;
+
+    let rewritten = match error.kind() {
+        ErrorKind::CommentNotSeparated if line.starts_with('#') => rest.replacen(line, &" ".repeat(line.len()), 1),
+        ErrorKind::UnknownQuotedScalarEscape if rest.contains("\\'") => rest.replacen("\\'", QUOTE_STAND_IN.0, 1),
+        _ => return None,
+    };
+    Some(format!("{before}{rewritten}"))
+}
+
+/// Finds a standard form that etcd rejects: a line that begins with a tab, outside of brackets and quotes, or a key that
+/// is a table, as in an unrendered `{{ name }}`.
+fn find_rejected_form(text: &str, root: &YamlNode) -> Option<String> {
+    let mut inline = Vec::new();
+    let mut pending = vec![root];
+    let mut seen = HashSet::new();
+    while let Some(node) = pending.pop() {
+        if node.entries().iter().any(|entry| slice(text, entry.span.clone()).starts_with(['{', '['])) {
+            return Some("a key is a table or a list".to_owned());
+        }
+        if !node.is_block {
+            inline.push(&node.span);
+        }
+        // Aliases can lead to one node many times.
+        let children = node.items().iter().chain(node.entries().iter().map(|entry| &entry.node));
+        pending.extend(children.filter(|child| seen.insert(std::ptr::from_ref(*child))));
+    }
+
+    let document = text.split("\n---").next().unwrap_or_default();
+    let mut tabs = document.match_indices("\n\t").map(|(at, _)| at + 1);
+    tabs.any(|at| !inline.iter().any(|span| span.contains(&at))).then(|| "a line begins with a tab".to_owned())
 }
 
 struct NodeReader<'t> {
@@ -105,7 +158,7 @@ struct NodeReader<'t> {
     events: Parser<'t, StrInput<'t>>,
     anchors: HashMap<usize, YamlNode>,
     last_span: Range<usize>,
-    error: Option<String>,
+    error: Option<ScanError>,
 }
 
 impl<'t> NodeReader<'t> {
@@ -117,7 +170,7 @@ impl<'t> NodeReader<'t> {
                 Some(event)
             }
             Err(error) => {
-                self.error = Some(error.to_string());
+                self.error = Some(error);
                 None
             }
         }
@@ -169,7 +222,7 @@ impl<'t> NodeReader<'t> {
     fn build_scalar(&self, value: &str, is_text: bool, span: Range<usize>) -> YamlNode {
         let written = slice(self.text, span.clone()).trim_end();
         let value = match value {
-            _ if is_text => YamlValue::Text(value.to_owned()),
+            _ if is_text => YamlValue::Text(value.replace(QUOTE_STAND_IN.1, "'")),
             // A value that is left out has no place.
             "" | "~" if written != "~" => return YamlNode::default(),
             "~" | "null" | "Null" | "NULL" => YamlValue::Null,

@@ -50,6 +50,9 @@ pub struct FileWrite {
     /// The mode and the owner, which count only for a new file.
     pub mode: u32,
     pub owner: Option<String>,
+    /// True if they also count for a file that exists.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub resets_access: bool,
     #[serde(skip)]
     pub content: Option<FileContent>,
 }
@@ -76,6 +79,22 @@ impl TlsHost {
     pub async fn resolve_path(&self, ctx: &CallerContext<'_>, path: &str) -> Result<String> {
         let real = self.query(ctx, &["readlink", "-m", "--", path]).await?;
         Ok(real.strip_suffix('\n').unwrap_or(path).to_owned())
+    }
+
+    /// Returns whether a file exists, and all users may read it.
+    pub async fn is_public(&self, ctx: &CallerContext<'_>, path: &str) -> Result<bool> {
+        Ok(self.query(ctx, &["ls", "-ldn", "--", path]).await?.chars().nth(7) == Some('r'))
+    }
+
+    /// Returns the owner of a file, or of the directory of a new one. Only root can give a file to another user, so
+    /// there is none for the others.
+    pub async fn find_usual_owner(&self, ctx: &CallerContext<'_>, file: &FileWrite) -> Result<Option<String>> {
+        let path = if file.before.is_some() { &file.path } else { &format!("{}/.", file.directory()) };
+        let listed = self.query(ctx, &["ls", "-ldn", "--", path]).await?;
+        let Some(owner) = listed.split_whitespace().nth(2).filter(|owner| *owner != "0") else { return Ok(None) };
+
+        let is_root = self.query(ctx, &["id", "-u"]).await?.trim() == "0";
+        Ok(is_root.then(|| owner.to_owned()))
     }
 
     /// Tries all of [`Self::put_files`] but the renames, with empty files.
@@ -165,7 +184,7 @@ impl TlsHost {
         part: &str,
         content: &[u8],
     ) -> Result<()> {
-        if exists {
+        if exists && !file.resets_access {
             self.0.write_copy(ctx, &file.path, part, content).await
         } else {
             self.0.write_new(part, content, &format!("{:o}", file.mode), file.owner.as_deref()).await

@@ -9,15 +9,15 @@ use etcdsh_base::error::Result;
 use etcdsh_base::units::{UtcTimestamp, escape_word, quote_argument};
 use etcdsh_client::profile::TlsSettings;
 use etcdsh_client::rpc::CertificateFacts;
-use etcdsh_client::signing::{KeyProblem, PrivateKey, RevocationList};
+use etcdsh_client::signing::{KeyProblem, PrivateKey, RevocationList, split_pem};
 use zeroize::Zeroizing;
 
-use super::{HostTlsFile, TlsFiles, TlsHost, TlsOwner, TlsRole, TlsSource};
-use crate::MemberDriver;
+use super::{FileContent, HostTlsFile, NO_CERTIFICATE, PlannedFiles, TlsFiles, TlsHost, TlsOwner, TlsRole, TlsSource};
 use crate::discovery::files::FileView;
 use crate::discovery::processes::map_mounts;
 use crate::machine::{EtcdProcess, split_path};
 use crate::settings::{CONFIG_FILE, EtcdSettings};
+use crate::{MemberDriver, SettingEdit};
 
 const FILE_FLAGS: [(&str, TlsRole); 8] = [
     ("cert-file", TlsRole::Server),
@@ -40,28 +40,36 @@ const KUBERNETES_FILES: [&str; 7] = [
 ];
 /// The unit of the times in `/proc`, in nanoseconds.
 const TICK: i64 = 10_000_000;
+/// Where systemd puts the files of `LoadCredential=`, at each start.
+const CREDENTIALS: &str = "/run/credentials/";
 
 impl MemberDriver {
     /// Reads the TLS files that the member uses, or would start with. There are none if its settings are not known.
     pub async fn read_tls_files(&self, ctx: &CallerContext<'_>) -> Result<TlsFiles> {
+        self.predict_tls_files(ctx, PlannedFiles::new(), &[]).await
+    }
+
+    /// Reads them as they would be after some writes, and some edits of the settings.
+    pub async fn predict_tls_files(
+        &self,
+        ctx: &CallerContext<'_>,
+        planned: PlannedFiles,
+        edits: &[SettingEdit],
+    ) -> Result<TlsFiles> {
         let (settings, mounts) = match self.find_tls_source(ctx).await? {
             TlsSource::Files { settings, mounts } => (settings, mounts),
             TlsSource::Platform(owner) => return Ok(TlsFiles { owner: Some(owner), ..TlsFiles::default() }),
         };
 
-        let host = TlsHost::of_member(self);
+        let host = TlsHost::of_member(self).with_planned(planned);
         let process = self.find_process(ctx).await?;
-        let settings = host.complete_settings(ctx, settings, process.as_ref()).await;
+        let settings = host.complete_settings(ctx, settings, process.as_ref()).await.with_values(edits);
+        let mut tls = TlsFiles::from_settings(&settings);
+        if FILE_FLAGS.iter().all(|(flag, _)| settings.get(flag).is_none()) {
+            return Ok(tls);
+        }
+
         let view = host.complete_view(ctx, FileView { working_dir: String::new(), mounts }, process.as_ref()).await?;
-
-        let allowed_names =
-            settings.literal_value("peer-cert-allowed-cn").into_iter().flat_map(|names| names.split(','));
-        let mut tls = TlsFiles {
-            allowed_names: allowed_names.map(str::to_owned).collect(),
-            has_gateway: settings.get("enable-grpc-gateway").is_none() || settings.is_on("enable-grpc-gateway"),
-            ..TlsFiles::default()
-        };
-
         let mut user = String::new();
         if let Some(EtcdProcess { pid, .. }) = &process
             && self.has_linux_tools()
@@ -92,7 +100,48 @@ fn find_owner(files: &[HostTlsFile]) -> Option<TlsOwner> {
     files.iter().flat_map(|file| [&file.link, &file.path]).find_map(|path| TlsOwner::from_path(path))
 }
 
+impl TlsFiles {
+    fn from_settings(settings: &EtcdSettings) -> Self {
+        let list = |name: &str| {
+            let items = settings.literal_value(name).into_iter().flat_map(|items| items.split(','));
+            items.map(str::to_owned).collect::<Vec<_>>()
+        };
+
+        TlsFiles {
+            allowed_names: list("peer-cert-allowed-cn"),
+            allowed_peer_hosts: list("peer-cert-allowed-hostname"),
+            allowed_client_hosts: list("client-cert-allowed-hostname"),
+            client_listeners: list("listen-client-urls"),
+            has_gateway: settings.get("enable-grpc-gateway").is_none() || settings.is_on("enable-grpc-gateway"),
+            ..TlsFiles::default()
+        }
+    }
+}
+
 impl HostTlsFile {
+    /// Adds what etcd makes of the content; none for a file that does not exist.
+    fn with_content(mut self, content: Option<&[u8]>) -> Self {
+        let name = escape_word(&self.link);
+        let Some(bytes) = content else {
+            return HostTlsFile { fault: Some(format!("{name} does not exist")), ..self };
+        };
+        if matches!(self.role, TlsRole::ClientCrl | TlsRole::PeerCrl) {
+            self.revoked = RevocationList::parse(bytes);
+            self.fault = self.revoked.is_none().then(|| format!("{name} is not a revocation list"));
+            return self;
+        }
+
+        let text = String::from_utf8_lossy(bytes);
+        self.certificates = CertificateFacts::parse_pem(&text);
+        if self.role.is_ca() && split_pem(&text).len() > self.certificates.len() {
+            // etcd parses every block of a CA file as a certificate. Without any block, it starts, and trusts nobody.
+            self.fault = Some(format!("{name} has a PEM block that is no certificate"));
+        } else if !self.role.is_ca() && self.certificates.is_empty() {
+            self.fault = Some(format!("{name} {NO_CERTIFICATE}"));
+        }
+        self
+    }
+
     fn new(role: TlsRole, path: &str) -> Self {
         HostTlsFile {
             role,
@@ -124,6 +173,9 @@ impl TlsHost {
                 file.is_mount = view.mounts.iter().any(|(mount_point, _)| mount_point == Path::new(&file.path));
                 let key = settings.key.as_ref().filter(|_| role.is_leaf()).and_then(|key| key.canonicalize().ok());
                 file.key = key.map(|key| key.to_string_lossy().into_owned());
+                if let Some(key) = file.key.clone() {
+                    self.check_key(ctx, &mut file, &key).await?;
+                }
                 files.push(file);
             }
         }
@@ -189,34 +241,32 @@ impl TlsHost {
 
     /// Reads a file with certificates, or a revocation list.
     pub async fn read_file(&self, ctx: &CallerContext<'_>, role: TlsRole, path: &str) -> Result<HostTlsFile> {
-        let mut file = HostTlsFile::new(role, path);
-        let name = escape_word(path);
+        let file = HostTlsFile::new(role, path);
+        if let Some((path, content)) = self.find_planned(ctx, path).await? {
+            let file = HostTlsFile { path, is_not_loaded: role.is_ca(), ..file };
+            return Ok(file.with_content(content.map(|content| &content.0[..])));
+        }
+
         let bytes = match self.read_bytes(ctx, path).await {
             Ok(bytes) => bytes,
-            Err(_) if self.is_missing(ctx, path).await? => {
-                return Ok(HostTlsFile { fault: Some(format!("{name} does not exist")), ..file });
-            }
+            Err(_) if self.is_missing(ctx, path).await? => return Ok(file.with_content(None)),
             Err(error) => return Ok(HostTlsFile { unread: Some(error.to_single_line()), ..file }),
         };
-        file.path = self.0.read_output(ctx, &["readlink", "-f", "--", path]).await?.trim_end_matches('\n').to_owned();
+        let path = self.0.read_output(ctx, &["readlink", "-f", "--", path]).await?.trim_end_matches('\n').to_owned();
+        Ok(HostTlsFile { path, ..file }.with_content(Some(&bytes)))
+    }
 
-        if matches!(role, TlsRole::ClientCrl | TlsRole::PeerCrl) {
-            file.revoked = RevocationList::parse(&bytes);
-            if file.revoked.is_none() {
-                file.fault = Some(format!("{name} is not a revocation list"));
-            }
-            return Ok(file);
+    /// Returns the real path and the planned content of a file, if it has one.
+    async fn find_planned(
+        &self,
+        ctx: &CallerContext<'_>,
+        path: &str,
+    ) -> Result<Option<(String, Option<&FileContent>)>> {
+        if self.1.is_empty() {
+            return Ok(None);
         }
-
-        let text = String::from_utf8_lossy(&bytes);
-        file.certificates = CertificateFacts::parse_pem(&text);
-        if file.certificates.is_empty() {
-            file.fault = Some(format!("{name} contains no certificate in PEM format"));
-        } else if role.is_ca() && text.matches("-----BEGIN ").count() > file.certificates.len() {
-            // etcd parses every block of a CA file as a certificate.
-            file.fault = Some(format!("{name} has a PEM block that is no certificate"));
-        }
-        Ok(file)
+        let path = self.resolve_path(ctx, path).await?;
+        Ok(self.1.get(&path).map(|content| (path, content.as_ref())))
     }
 
     /// Lists the files beside a CA file whose names are usual for its key.
@@ -343,7 +393,7 @@ impl TlsHost {
 
     async fn locate_file(&self, ctx: &CallerContext<'_>, view: &FileView, path: &str) -> Result<Option<String>> {
         let lacks_working_dir = !path.starts_with('/') && view.working_dir.is_empty();
-        if path.contains(['$', '%']) || lacks_working_dir {
+        if path.contains(['$', '%']) || path.starts_with(CREDENTIALS) || lacks_working_dir {
             return Ok(None);
         }
 
@@ -358,13 +408,22 @@ impl TlsHost {
     /// Sets the fault of a certificate if its key is shown to be unusable.
     async fn check_key(&self, ctx: &CallerContext<'_>, file: &mut HostTlsFile, key: &str) -> Result<()> {
         let Some(leaf) = file.certificates.first() else { return Ok(()) };
-        let problem = match self.read_keys(ctx, key).await {
-            Ok(Ok(keys)) if !keys.iter().any(|key| key.belongs_to(leaf)) => {
+        let content = match self.find_planned(ctx, key).await? {
+            Some((_, content)) => content.cloned(),
+            None => match self.read_bytes(ctx, key).await {
+                Ok(bytes) => Some(FileContent(bytes)),
+                Err(_) if self.is_missing(ctx, key).await? => None,
+                Err(_) => return Ok(()),
+            },
+        };
+
+        let problem = match content.as_ref().map(parse_first_key) {
+            Some(Ok(keys)) if !keys.iter().any(|key| key.belongs_to(leaf)) => {
                 format!("does not match the certificate {}", escape_word(&file.link))
             }
-            Ok(Err(problem @ (KeyProblem::Encrypted | KeyProblem::Absent))) => problem.to_string(),
-            Err(_) if self.is_missing(ctx, key).await? => "does not exist".to_owned(),
-            _ => return Ok(()),
+            Some(Err(problem @ (KeyProblem::Encrypted | KeyProblem::Absent))) => problem.to_string(),
+            None => "does not exist".to_owned(),
+            Some(_) => return Ok(()),
         };
         file.fault = Some(format!("the key {} {problem}", escape_word(key)));
         Ok(())
@@ -416,10 +475,17 @@ impl TlsHost {
             let changed = self.query(ctx, &["stat", "-c", "%.9Z", "--", &file.link, &file.path]).await?;
             // A platform writes all files whenever one of them changes.
             let may_differ = tls.owner.is_none() || file.certificates.iter().any(|ca| ca.not_before.0 > started);
-            file.is_not_loaded = may_differ && changed.lines().filter_map(parse_seconds).any(|time| time > started);
+            file.is_not_loaded |= may_differ && changed.lines().filter_map(parse_seconds).any(|time| time > started);
         }
         Ok(())
     }
+}
+
+/// etcd takes the first key of a file.
+fn parse_first_key(content: &FileContent) -> Result<Vec<PrivateKey>, KeyProblem> {
+    let text = content.to_text();
+    let first = split_pem(&text).into_iter().find(|block| block.contains("PRIVATE KEY-----"));
+    PrivateKey::parse_pem(first.unwrap_or_default().as_bytes())
 }
 
 /// Reads the field `starttime` of proc_pid_stat(5).

@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use etcdsh_base::member::Member;
 use etcdsh_base::value::Record;
 use etcdsh_client::profile::{HostsConfig, Profile};
-use etcdsh_host::tls_files::{FileContent, FileWrite};
+use etcdsh_host::tls_files::{FileContent, FileWrite, PlannedFiles, TlsHost};
 use parking_lot::Mutex;
 
+use crate::call::context::CallContext;
 use crate::call::spec::OperationSpec;
 
 /// What the changes of one script would have done.
@@ -60,6 +61,17 @@ impl PredictionUse<'_> {
         if let Some(hosts) = self.script.hosts.lock().get(&profile.display_name()) {
             profile.hosts.clone_from(hosts);
         }
+    }
+}
+
+impl CallContext<'_> {
+    /// Lists the files that the earlier steps of a script's dry run would have written on a host.
+    pub fn list_predicted_files(&self, host: &TlsHost) -> PlannedFiles {
+        let Some(prediction) = self.prediction else { return PlannedFiles::new() };
+
+        let files = prediction.script.files.lock();
+        let own = files.iter().filter(|((machine, _), _)| *machine == host.machine_name());
+        own.map(|((_, path), content)| (path.clone(), content.clone())).collect()
     }
 }
 

@@ -75,6 +75,7 @@ pub fn run_checks(facts: &ClusterFacts) -> Vec<ClusterFinding> {
     let mut found = Vec::new();
     network::check_subject(facts, &mut found);
     found.extend(check_tls(facts));
+    found.extend(tls_files::check_common_names(facts));
     storage::check_subject(facts, &mut found);
     found.extend(claims::check_sizes(facts));
     found.extend(lost_data::check_lost_revisions(facts));

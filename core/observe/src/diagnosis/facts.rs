@@ -42,6 +42,7 @@ pub use self::sampling::{SampleFocus, sample_cluster};
 use super::metrics::{LatencyHistogram, MemberMetrics};
 use super::samples::{DoctorSample, WrittenFile};
 use super::setting_remedy::SettingPlaces;
+use crate::call::context::CallContext;
 use crate::state::MemberAdvice;
 use crate::view::{ClusterView, MemberFailure, MemberView};
 use crate::write_sample::WriteSample;
@@ -362,6 +363,17 @@ impl ClusterFacts {
             claims: profile.layout().map(|layout| layout.data_claims.clone()).unwrap_or_default(),
             ..ClusterFacts::from_view(view)
         }
+    }
+
+    /// Returns the facts of a view and of the call's profile. A script's dry run does not predict the edits of a profile,
+    /// so its certificates are then unknown.
+    pub fn from_call(ctx: &CallContext<'_>, view: &ClusterView) -> etcdsh_base::error::Result<Self> {
+        let mut facts = ClusterFacts::from_profile(ctx.require_cluster()?.profile(), view);
+        if ctx.follows_dry_run {
+            facts.own_certificates.clear();
+            facts.authorities.clear();
+        }
+        Ok(facts)
     }
 
     pub fn each_member(&self) -> impl Iterator<Item = (&MemberView, &MemberFacts)> {

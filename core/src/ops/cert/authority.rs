@@ -2,16 +2,16 @@
 
 use etcdsh_base::file::random_suffix;
 use etcdsh_client::rpc::CertificateFacts;
-use etcdsh_client::signing::{PrivateKey, RenewalTerms, create_ca};
+use etcdsh_client::signing::{PrivateKey, RenewalTerms, create_ca, create_sibling_ca};
 use etcdsh_host::tls_files::{FileContent, TlsHost, TlsRole};
 
 use super::error::RenewalError;
 use super::signer::{BACKDATING, DAY};
-use super::trust::parse_certificates;
-use super::writes::{PRIVATE, PUBLIC, PlannedWrites, WantedFile};
+use super::writes::{PRIVATE, PUBLIC, PlannedWrites, WantedFile, parse_certificates, to_pem};
 use crate::ops::prelude::*;
 
 pub(super) const CA_FILE: &str = "ca.crt";
+const PEER_CA_FILE: &str = "peer-ca.crt";
 
 pub(super) struct GivenCa {
     pub(super) path: String,
@@ -68,6 +68,61 @@ impl GivenCa {
         }
         Err(RenewalError::KeyMissing { ca: escape_word(&path), details }.into())
     }
+
+    /// Reads the CA for peers that is beside this one, and has the same key. It is planned if `may_create` is set.
+    pub(super) async fn open_for_peers(
+        &self,
+        ctx: &CallContext<'_>,
+        may_create: bool,
+        writes: &mut PlannedWrites,
+    ) -> Result<Option<Self>> {
+        let host = TlsHost::local(ctx.caller_dirs());
+        let path = Path::new(&self.path).with_file_name(PEER_CA_FILE).to_string_lossy().into_owned();
+
+        if may_create && writes.read(ctx, &host, &path).await?.is_none() {
+            let created = create_sibling_ca(&format!("etcd-peer-ca-{}", random_suffix()), &self.certificate, &self.key);
+            let content = Some(to_pem(&[created.ok_or_else(|| Error::internal("no CA could be generated"))?]));
+            let about = "a CA for the peers, with the same key".into();
+            writes.add(ctx, None, WantedFile { path: &path, content, mode: PUBLIC, about }).await?;
+        }
+
+        let chain = parse_certificates(writes.read(ctx, &host, &path).await?.as_ref());
+        let certificate = chain.iter().find(|ca| self.key.belongs_to(ca)).cloned();
+        Ok(certificate.map(|certificate| GivenCa { path, certificate, key: self.key.clone(), chain }))
+    }
+
+    /// Records beside this CA which ones it replaces. `trusted` has the CAs that the members trust, and `bundle` those of
+    /// an earlier call.
+    ///
+    /// # Errors
+    /// The CA is in use, and nothing shows that a rotation has brought it there.
+    pub(super) async fn record_rotation(
+        &self,
+        ctx: &CallContext<'_>,
+        trusted: &[CertificateFacts],
+        bundle: &[CertificateFacts],
+        is_in_use: bool,
+        writes: &mut PlannedWrites,
+    ) -> Result<()> {
+        let path = Path::new(&self.path).with_extension("replaces.crt").to_string_lossy().into_owned();
+        let recorded = parse_certificates(writes.read(ctx, &TlsHost::local(ctx.caller_dirs()), &path).await?.as_ref());
+        if !recorded.is_empty() {
+            if is_in_use && !recorded.iter().any(|old| trusted.contains(old)) {
+                let path = escape_word(&self.path);
+                ctx.warn(format!("the files already have only the CA {path}; another rotation needs a new directory"));
+            }
+            return Ok(());
+        }
+
+        let is_other = |ca: &&CertificateFacts| !self.chain.iter().any(|own| own.is_version_of(ca));
+        let replaced: Vec<_> = if is_in_use { bundle } else { trusted }.iter().filter(is_other).cloned().collect();
+        if replaced.is_empty() {
+            return Err(CaUnusable::InUse { path: escape_word(&self.path) }.into());
+        }
+
+        let about = "the CAs that the rotation replaces".into();
+        writes.add(ctx, None, WantedFile { path: &path, content: Some(to_pem(&replaced)), mode: PUBLIC, about }).await
+    }
 }
 
 async fn plan_creation(ctx: &CallContext<'_>, path: &str, key_path: &str, writes: &mut PlannedWrites) -> Result<()> {
@@ -95,4 +150,7 @@ enum CaUnusable {
     #[error("{path} contains no certificate of a CA")]
     #[help("pass the CA's certificate in PEM format")]
     NoCa { path: String },
+    #[error("{path} is the CA that signs the members' certificates, so the old keys would keep working")]
+    #[help("pass a new directory, in which the new CA is created")]
+    InUse { path: String },
 }

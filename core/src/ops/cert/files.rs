@@ -3,7 +3,7 @@
 use etcdsh_base::codes;
 use etcdsh_change::actions::certificates::find_tls_host;
 use etcdsh_change::actions::{CheckCertificates, ReplaceCertificate};
-use etcdsh_change::engine::ClusterChanged;
+use etcdsh_change::engine::submit::check_identity;
 use etcdsh_change::plan::hosts::NoHostDriver;
 use etcdsh_change::{PlanStep, add_resume_inputs};
 use etcdsh_client::rpc::CertificateFacts;
@@ -46,10 +46,16 @@ pub(in crate::ops) struct ClusterFiles {
     pub(super) has_gain: bool,
 }
 
+async fn read_own_files(ctx: &CallContext<'_>) -> Result<TlsFiles> {
+    let host = TlsHost::local(ctx.caller_dirs());
+    let predicted = ctx.list_predicted_files(&host);
+    host.with_planned(predicted).read_profile_files(ctx, &ctx.require_cluster()?.profile().tls).await
+}
+
 impl ClusterFiles {
     pub(super) async fn read(ctx: &CallContext<'_>) -> Result<Self> {
         let profile = ctx.require_cluster()?.profile();
-        let own = TlsHost::local(ctx.caller_dirs()).read_profile_files(ctx, &profile.tls).await?;
+        let own = read_own_files(ctx).await?;
         if profile.hosts.is_none() {
             return Err(match own.owner {
                 Some(owner) => RenewalError::Managed { owner }.into(),
@@ -65,11 +71,7 @@ impl ClusterFiles {
         }
 
         let mut facts = gather_tls_files(ctx).await?;
-        if let Some(resumed) = ctx.resume_state()
-            && resumed.cluster_id != facts.view.cluster_id
-        {
-            return Err(ClusterChanged { planned: resumed.cluster_id, found: facts.view.cluster_id }.into());
-        }
+        check_identity(ctx, &facts.view)?;
         add_resume_inputs(&mut facts.view, ctx.resume_state());
         Self::collect(ctx, facts, &own)
     }
@@ -85,9 +87,8 @@ impl ClusterFiles {
             ctx.warn(format!("the members' TLS files were not compared: {}", error.to_single_line()));
         }
 
-        let cluster = ctx.require_cluster()?;
-        let own = TlsHost::local(ctx.caller_dirs()).read_profile_files(ctx, &cluster.profile().tls).await?;
-        Self::collect(ctx, ClusterFacts::from_view(&describe_unobserved(cluster)), &own)
+        let facts = ClusterFacts::from_view(&describe_unobserved(ctx.require_cluster()?));
+        Self::collect(ctx, facts, &read_own_files(ctx).await?)
     }
 
     fn collect(ctx: &CallContext<'_>, facts: ClusterFacts, own: &TlsFiles) -> Result<Self> {
@@ -97,13 +98,7 @@ impl ClusterFiles {
         for (member, tls) in of_members.chain([(None, own)]) {
             let host = find_tls_host(ctx, member.map(String::as_str))?;
             for file in &tls.files {
-                let mut file = file.clone();
-                if let Some(content) =
-                    ctx.prediction.and_then(|it| it.predict_file(&host.machine_name(), &file.path, None))
-                {
-                    file.certificates = CertificateFacts::parse_pem(&content.to_text());
-                }
-                files.push(PlacedFile { member: member.cloned(), host: host.clone(), file });
+                files.push(PlacedFile { member: member.cloned(), host: host.clone(), file: file.clone() });
             }
         }
         Ok(ClusterFiles { facts, files, steps: Vec::new(), replaced: Vec::new(), has_gain: false })
@@ -162,6 +157,14 @@ impl ClusterFiles {
 
     pub(super) fn list_files(&self) -> impl Iterator<Item = &PlacedFile> {
         self.files.iter().filter(|placed| placed.file.role != TlsRole::Kubernetes)
+    }
+
+    /// Returns whether another CA signs the peer certificates than the server certificates.
+    pub(super) fn has_peer_ca(&self) -> bool {
+        self.facts.members.iter().filter_map(|known| known.tls_files()).any(|tls| {
+            let leaves = tls.find_leaf(TlsRole::Peer).zip(tls.find_leaf(TlsRole::Server));
+            leaves.is_some_and(|(peer, server)| peer.issuer != server.issuer)
+        })
     }
 
     pub(super) fn list_cas(&self) -> impl Iterator<Item = &CertificateFacts> {

@@ -6,7 +6,7 @@ use etcdsh_change::actions::certificates::find_tls_host;
 use etcdsh_change::{ChangeArgs, ChangeReport};
 use etcdsh_client::profile::is_valid_sandbox_name;
 use etcdsh_client::rpc::CertificateFacts;
-use etcdsh_client::signing::{CertificateHolder, GeneratedKey, build_model, normalize_name};
+use etcdsh_client::signing::{CertificateHolder, GeneratedKey, PrivateKey, build_model, normalize_name};
 use etcdsh_host::tls_files::{FileContent, TlsHost, TlsOwner, TlsRole};
 use itertools::Itertools;
 
@@ -15,9 +15,8 @@ use super::error::RenewalError;
 use super::files::{ClusterFiles, PlacedFile};
 use super::issuer::{CertificateIssuer, CertificateOrder};
 use super::renew::{check_key_path, check_lifetime, normalize_names};
-use super::signer::{CaKeys, DAY, measure_lifetime};
-use super::trust::{is_key_of, parse_certificates};
-use super::writes::{PRIVATE, PUBLIC, PlannedWrites, WantedFile};
+use super::signer::{BACKDATING, CaKeys, DAY, measure_lifetime};
+use super::writes::{PRIVATE, PUBLIC, PlannedWrites, WantedFile, parse_certificates, to_pem};
 use crate::ops::prelude::*;
 use crate::ops::rolling_restart::order_members;
 
@@ -30,12 +29,18 @@ args! {
         dir: Option<String>,
         /// Issue a client certificate with this common name, which etcd takes for the user.
         client: Option<String>,
+        /// Give the client's certificate no common name. With authentication, etcd's JSON gateway rejects one that has
+        /// it, so Patroni and APISIX need this.
+        no_common_name: bool,
         /// Local directory for the client's NAME.crt and NAME.key; by default the current one.
         out: Option<PathBuf>,
         /// Local directory with ca.crt and ca.key, or the certificate of a CA; by default the cluster's CA.
         ca: Option<PathBuf>,
         /// Create the CA in the directory of `--ca`, unless it has one.
         create_ca: bool,
+        /// With `--dir` or `--bundle`, use the CA for peers: peer-ca.crt beside the CA of `--ca`. It has the same key, and
+        /// is created if it is missing.
+        peers: bool,
         /// Local file with the private key of the CA; by default the key beside its certificate.
         ca_key: Option<PathBuf>,
         /// Write the CA and those that the members trust now to this local file, for a rotation.
@@ -55,9 +60,11 @@ impl Operation for CertIssue {
     const SPEC: OperationSpec = OperationSpec {
         name: "cert issue",
         summary: "Issue certificates with new keys, for members or a client.",
-        details: "A certificate is kept if the CA has signed it, it has all names, and a third of its lifetime is left. \
-                  A member's first certificate serves peers and clients, at the hosts of its URLs and at localhost. One \
-                  that replaces another has its subject and names. No member restarts.\n\n\
+        details: "A certificate is kept if the CA has signed it, it has all names and key usages, it has the lifetime of \
+                  `--valid-for` if that is given, and a third of its lifetime is left. A member's first certificate serves \
+                  peers and clients, at the hosts of its URLs and at localhost. One that replaces another has its subject \
+                  and names. A peer certificate also gets the addresses from which its host connects to the other \
+                  members. No member restarts.\n\n\
                   Files that are in use are replaced only if all members and the profile trust the CA. The old files \
                   are kept, and `change undo` puts them back on the members' hosts. No CA is overwritten. The runbooks \
                   enable-tls and rotate-ca use this command.",
@@ -91,7 +98,14 @@ impl Operation for CertIssue {
         let args = check_arguments(args)?;
         let planned = ctx.run_cancellable(Box::pin(IssuePlanner::plan(ctx, &args))).await;
         let IssuePlanner { issuer, writes, .. } = planned.map_err(Error::mark_not_sent)?;
-        writes.run(ctx, Self::SPEC.name, &issuer.cluster, given, &options).await
+
+        let mut report = writes.run(ctx, Self::SPEC.name, &issuer.cluster, given, &options).await?;
+        let is_for_client_alone = args.client.is_some() && args.dir.is_none() && args.bundle.is_none();
+        if is_for_client_alone && !args.no_common_name {
+            report.summary += "\nWith authentication, etcd's JSON gateway rejects this certificate; for Patroni or APISIX, \
+                               add `--no-common-name`.";
+        }
+        Ok(report)
     }
 
     fn build_screen(report: &ChangeReport, _cluster: &str) -> Option<ResultScreen> {
@@ -120,6 +134,13 @@ fn check_arguments(mut args: Args) -> Result<Args, BadArgument> {
     if args.out.is_some() && args.client.is_none() {
         return Err(BadArgument::invalid("out", "is only for a client", "add `--client`; members take `--dir`"));
     }
+    if args.no_common_name && args.client.is_none() {
+        return Err(BadArgument::invalid("no_common_name", "is only for a client", "add `--client`"));
+    }
+    if args.peers && (args.ca.is_none() || args.client.is_some() || (args.dir.is_none() && args.bundle.is_none())) {
+        let help = "pass it with `--ca`, and with `--dir` or `--bundle`, but not with `--client`";
+        return Err(BadArgument::invalid("peers", "does not fit the other options", help));
+    }
     Ok(args)
 }
 
@@ -131,6 +152,8 @@ struct WantedCertificate {
     /// The certificate whose subject and extensions it gets, with its intermediate CAs; empty for a first one.
     model: Vec<CertificateFacts>,
     common_name: Option<String>,
+    omits_common_name: bool,
+    needs_both_usages: bool,
     names: Vec<String>,
 }
 
@@ -139,6 +162,8 @@ struct IssuePlanner<'p> {
     args: &'p Args,
     issuer: CertificateIssuer,
     given: Option<GivenCa>,
+    /// The CA for peers beside the given one, if the cluster's peers have their own.
+    given_for_peers: Option<GivenCa>,
     writes: PlannedWrites,
 }
 
@@ -151,7 +176,7 @@ impl<'p> IssuePlanner<'p> {
             if is_for_cluster { ClusterFiles::read(ctx).await? } else { ClusterFiles::read_if_possible(ctx).await? };
 
         let mut writes = PlannedWrites::default();
-        let (given, keys) = match &args.ca {
+        let (mut given, keys) = match &args.ca {
             Some(path) => {
                 let ca = GivenCa::open(ctx, path, args.ca_key.as_deref(), args.create_ca, &mut writes).await?;
                 let keys = CaKeys::with_key(ca.key.clone());
@@ -160,7 +185,18 @@ impl<'p> IssuePlanner<'p> {
             None => (None, CaKeys::read_named(&cluster, args.ca_key.as_deref())?),
         };
 
-        let mut planner = IssuePlanner { ctx, args, issuer: CertificateIssuer { cluster, keys }, given, writes };
+        let mut given_for_peers = match &given {
+            Some(ca) if args.peers || cluster.has_peer_ca() => ca.open_for_peers(ctx, args.peers, &mut writes).await?,
+            _ => None,
+        };
+        if args.peers {
+            let help = "remove that file, or pass it as `--ca` without `--peers`";
+            let other_key = || BadArgument::invalid("peers", "finds a peer-ca.crt with another key", help);
+            given = Some(given_for_peers.take().ok_or_else(other_key)?);
+        }
+
+        let issuer = CertificateIssuer { cluster, keys };
+        let mut planner = IssuePlanner { ctx, args, issuer, given, given_for_peers, writes };
         if is_for_cluster {
             planner.check_owner()?;
         }
@@ -217,7 +253,10 @@ impl<'p> IssuePlanner<'p> {
     }
 
     fn list_chain(&self, ca: CertificateFacts) -> Vec<CertificateFacts> {
-        self.given.as_ref().map_or_else(|| vec![ca], |given| given.chain.clone())
+        self.given
+            .as_ref()
+            .filter(|given| given.certificate == ca)
+            .map_or_else(|| vec![ca], |given| given.chain.clone())
     }
 
     async fn plan_bundle(&mut self, path: &str) -> Result<()> {
@@ -228,17 +267,28 @@ impl<'p> IssuePlanner<'p> {
             return Err(WouldReplaceCa { path: escape_word(path) }.into());
         }
 
+        let is_separate = self.args.peers || cluster.has_peer_ca();
+        let is_rotated = |placed: &&PlacedFile| {
+            placed.member.is_some() && (!is_separate || placed.file.role.is_for_peers() == self.args.peers)
+        };
+        let files = cluster.list_files().filter(is_rotated).map(|placed| &placed.file);
+        let (ca_files, others): (Vec<_>, Vec<_>) = files.partition(|file| file.role.is_ca());
+        let leaves = others.iter().filter_map(|file| file.certificates.first()).collect_vec();
+
         // Without a CA file, a member verifies nothing, and only its own issuer shows what the clients trust.
-        let mut cas = self.list_chain(self.choose_ca(&[TlsRole::Server, TlsRole::Peer])?);
-        for PlacedFile { file, .. } in cluster.list_files().filter(|placed| placed.member.is_some()) {
-            if file.role.is_ca() {
-                cas.extend(file.certificates.iter().cloned());
-            } else {
-                cas.extend(file.certificates.first().and_then(|leaf| cluster.find_issuer(leaf)));
-            }
+        let in_files = ca_files.iter().flat_map(|file| file.certificates.iter().cloned());
+        let issuers = leaves.iter().filter_map(|leaf| cluster.find_issuer(leaf));
+        let trusted = in_files.chain(issuers).unique_by(CertificateFacts::fingerprint).collect_vec();
+
+        if let Some(given) = &self.given {
+            let earlier = self.writes.read(self.ctx, &find_tls_host(self.ctx, None)?, path).await?;
+            let earlier = parse_certificates(earlier.as_ref());
+            let is_in_use = leaves.iter().any(|leaf| leaf.is_signed_by(&given.certificate));
+            given.record_rotation(self.ctx, &trusted, &earlier, is_in_use, &mut self.writes).await?;
         }
 
-        let cas = cas.into_iter().unique_by(CertificateFacts::fingerprint).collect_vec();
+        let own = self.list_chain(self.choose_ca(&[TlsRole::Server, TlsRole::Peer])?);
+        let cas = own.into_iter().chain(trusted).unique_by(CertificateFacts::fingerprint).collect_vec();
         let about = format!("the certificates of {}", format_count(cas.len(), "CA"));
         self.writes.add(self.ctx, None, WantedFile { path, content: Some(to_pem(&cas)), mode: PUBLIC, about }).await
     }
@@ -246,7 +296,9 @@ impl<'p> IssuePlanner<'p> {
     async fn plan_client(&mut self, name: &str) -> Result<()> {
         let directory = self.args.out.as_ref().unwrap_or(&self.ctx.caller_dirs().cwd);
         let ca = self.choose_ca(&[TlsRole::Client, TlsRole::ClientCa])?;
-        let wanted = describe_first(&directory.to_string_lossy(), name, ca, Vec::new());
+        let wanted = self.describe_in_directory(None, &directory.to_string_lossy(), name, ca).await?;
+        let common_name = Some(name.to_owned());
+        let wanted = WantedCertificate { common_name, omits_common_name: self.args.no_common_name, ..wanted };
         self.plan_certificates(None, &[wanted]).await
     }
 
@@ -257,10 +309,16 @@ impl<'p> IssuePlanner<'p> {
 
         for listed in order_members(&view, Some(&self.args.members.clone().unwrap_or(all)))? {
             let name = &listed.member.name;
-            let wanted = match &self.args.dir {
+            let mut wanted = match &self.args.dir {
                 Some(directory) => vec![self.plan_directory(listed, directory).await?],
                 None => self.list_replacements(name)?,
             };
+
+            // etcd checks the source address of a peer only against a certificate that has names.
+            let sources = list_source_addresses(self.ctx, &view, listed).await?;
+            for peer in wanted.iter_mut().filter(|it| it.needs_both_usages && !it.names.is_empty()) {
+                peer.names = peer.names.iter().chain(&sources).unique().cloned().collect();
+            }
             self.plan_certificates(Some(name), &wanted).await?;
         }
         Ok(())
@@ -288,7 +346,43 @@ impl<'p> IssuePlanner<'p> {
         let urls = urls.iter().chain(&listed.endpoint).filter(|url| url.socket_path().is_none());
         let hosts = urls.map(Endpoint::host).filter(|host| !["0.0.0.0", "::"].contains(host));
         let own = hosts.chain([name, "localhost", "127.0.0.1", "::1"]).filter_map(normalize_name);
-        Ok(describe_first(directory, name, ca, own.chain(self.args.add_san.iter().cloned()).unique().collect()))
+
+        let wanted = self.describe_in_directory(Some(name), directory, name, ca).await?;
+        let names = wanted.names.iter().cloned().chain(own).chain(self.args.add_san.iter().cloned()).unique().collect();
+        Ok(WantedCertificate { names, ..wanted })
+    }
+
+    /// Describes the certificate NAME.crt. If it exists, it keeps its subject and its names.
+    async fn describe_in_directory(
+        &self,
+        member: Option<&str>,
+        directory: &str,
+        name: &str,
+        ca: CertificateFacts,
+    ) -> Result<WantedCertificate> {
+        let [path, key_path] = ["crt", "key"].map(|end| format!("{directory}/{name}.{end}"));
+        let mut model =
+            parse_certificates(self.writes.read(self.ctx, &find_tls_host(self.ctx, member)?, &path).await?.as_ref());
+        if model.first().is_some_and(CertificateFacts::is_ca) {
+            return Err(WouldReplaceCa { path: escape_word(&path) }.into());
+        }
+
+        let names = model.first().map(|old| old.names.clone()).unwrap_or_default();
+        if member.is_none() && model.first().is_some_and(|old| !old.is_for_clients()) {
+            model.clear();
+        }
+        let common_name = model.is_empty().then(|| name.to_owned());
+        let needs_both_usages = member.is_some();
+        Ok(WantedCertificate {
+            path,
+            key_path,
+            ca,
+            model,
+            common_name,
+            omits_common_name: false,
+            needs_both_usages,
+            names,
+        })
     }
 
     /// Lists the certificates that take the place of those in a member's settings.
@@ -311,15 +405,26 @@ impl<'p> IssuePlanner<'p> {
                 return Err(RenewalError::Mounted { file: placed.describe() }.into());
             }
 
-            let ca = self.given.as_ref().map(|given| given.certificate.clone()).or_else(|| cluster.find_issuer(old));
+            let same = cluster.list_files().filter(is_own).filter(|other| other.file.path == file.path);
+            let sides = same.map(|other| other.file.role.is_for_peers()).collect_vec();
+            let given = self.given_for_peers.as_ref().filter(|_| !sides.contains(&false)).or(self.given.as_ref());
+            let ca = given.map(|given| given.certificate.clone()).or_else(|| cluster.find_issuer(old));
             let ca = ca.ok_or_else(|| RenewalError::UnknownIssuer { file: placed.describe() })?;
 
-            // etcd checks the source address of a peer only against a certificate that has names.
+            // A certificate that only dials passes without any name.
             let takes_names = matches!(file.role, TlsRole::Server | TlsRole::Peer) || !old.names.is_empty();
             let names =
                 old.names.iter().chain(self.args.add_san.iter().filter(|_| takes_names)).unique().cloned().collect();
-            let model = file.certificates.clone();
-            wanted.push(WantedCertificate { path: file.path.clone(), key_path, ca, model, common_name: None, names });
+            wanted.push(WantedCertificate {
+                path: file.path.clone(),
+                key_path,
+                ca,
+                model: file.certificates.clone(),
+                common_name: None,
+                omits_common_name: false,
+                needs_both_usages: sides.contains(&true),
+                names,
+            });
         }
         Ok(wanted)
     }
@@ -367,18 +472,24 @@ impl<'p> IssuePlanner<'p> {
 
         let chain = parse_certificates(self.writes.read(self.ctx, host, &wanted.path).await?.as_ref());
         let Some(old) = chain.first() else { return Ok(false) };
-        if old.is_ca() && wanted.model.is_empty() {
-            return Err(WouldReplaceCa { path: escape_word(&wanted.path) }.into());
-        }
 
         let now = self.issuer.cluster.facts.now;
         let is_young = (old.not_after.0 - now.0) > (old.not_after.0 - old.not_before.0) / 3;
         let is_valid = old.is_valid_at(now) && (is_young || old.not_after >= wanted.ca.not_after);
+        let common_name = wanted.common_name.clone().filter(|_| !wanted.omits_common_name);
         let has_names = wanted.names.iter().all(|name| old.names.contains(name))
-            && (wanted.common_name.is_none() || wanted.common_name == old.common_name());
+            && (wanted.common_name.is_none() || common_name == old.common_name());
+        let has_usages = if wanted.needs_both_usages {
+            old.is_for_clients() && old.is_for_servers()
+        } else {
+            !wanted.model.is_empty()
+        };
+        let has_lifetime = self.args.valid_for.is_none_or(|span| has_lifetime(old, &wanted.ca, span));
 
         let key = self.writes.read(self.ctx, host, &wanted.key_path).await?;
-        Ok(old.is_signed_by(&wanted.ca) && is_valid && has_names && is_key_of(key.as_ref(), old))
+        let keys = key.and_then(|key| PrivateKey::parse_pem(&key.0).ok()).unwrap_or_default();
+        let has_key = keys.iter().any(|key| key.belongs_to(old));
+        Ok(old.is_signed_by(&wanted.ca) && is_valid && has_names && has_usages && has_lifetime && has_key)
     }
 
     /// Returns the content of a certificate's file, and its description.
@@ -393,7 +504,12 @@ impl<'p> IssuePlanner<'p> {
         let order = CertificateOrder {
             model: old.unwrap_or(first_model),
             ca: &wanted.ca,
-            holder: CertificateHolder { key, common_name: wanted.common_name.as_deref(), needs_both_usages: false },
+            holder: CertificateHolder {
+                key,
+                common_name: wanted.common_name.as_deref(),
+                omits_common_name: wanted.omits_common_name,
+                needs_both_usages: wanted.needs_both_usages,
+            },
             names: &wanted.names,
             lifetime: self.args.valid_for.map_or(usual_lifetime, |span| span.0),
         };
@@ -414,13 +530,21 @@ impl<'p> IssuePlanner<'p> {
     }
 }
 
-fn describe_first(directory: &str, name: &str, ca: CertificateFacts, names: Vec<String>) -> WantedCertificate {
-    let [path, key_path] = ["crt", "key"].map(|end| format!("{directory}/{name}.{end}"));
-    WantedCertificate { path, key_path, ca, model: Vec::new(), common_name: Some(name.to_owned()), names }
+/// Returns whether a certificate has about this lifetime, or the longest that its CA allows.
+fn has_lifetime(certificate: &CertificateFacts, ca: &CertificateFacts, wanted: ElapsedTime) -> bool {
+    let surplus = certificate.not_after.0 - certificate.not_before.0 - BACKDATING - wanted.0;
+    surplus.abs() <= wanted.0 / 20 || (surplus < 0 && certificate.not_after >= ca.not_after)
 }
 
-fn to_pem(certificates: &[CertificateFacts]) -> FileContent {
-    FileContent::new(certificates.iter().map(CertificateFacts::to_pem).join(""))
+/// Lists the addresses from which a member connects to its peers. They may differ from those of its URLs.
+async fn list_source_addresses(ctx: &CallContext<'_>, view: &ClusterView, own: &MemberView) -> Result<Vec<String>> {
+    let others = view.members.iter().filter(|other| other.member.id != own.member.id);
+    let urls = others.flat_map(|other| &other.member.peer_urls).filter_map(|url| Endpoint::parse(url, false).ok());
+    let urls = urls.filter(|url| url.socket_path().is_none()).collect_vec();
+    let hosts = urls.iter().map(|url| url.host().trim_matches(['[', ']'])).unique().collect_vec();
+
+    let addresses = find_tls_host(ctx, Some(&own.member.name))?.list_source_addresses(ctx, &hosts).await?;
+    Ok(addresses.iter().map(ToString::to_string).collect())
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

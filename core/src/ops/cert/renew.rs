@@ -1,7 +1,7 @@
 //! The operation `cert renew`.
 
 use etcdsh_base::units::format_minutes;
-use etcdsh_change::actions::certificates::run_replacements;
+use etcdsh_change::actions::certificates::submit_replacements;
 use etcdsh_change::actions::reload_ca::CaOutage;
 use etcdsh_change::actions::{ReplaceCertificate, RestartMember};
 use etcdsh_change::plan::refusals::refuse_by_tls_files;
@@ -11,7 +11,6 @@ use etcdsh_client::signing::normalize_name;
 use etcdsh_host::tls_files::TlsRole;
 use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::local_history::runs::list_maintenance_runs;
-use etcdsh_observe::refusal::RefusalCode;
 use serde::Deserialize;
 
 use super::files::{ClusterFiles, PlacedFile};
@@ -88,7 +87,7 @@ impl Operation for CertRenew {
 
         let resumed = ctx.resume_state().map(|run| ctx.with_resume_state(forget_restarts(run)));
         let ctx = resumed.as_ref().unwrap_or(ctx);
-        let mut report = Box::pin(run_replacements(ctx, plan, &cluster.facts.view, &options)).await?;
+        let mut report = Box::pin(submit_replacements(ctx, plan, &cluster.facts, &options)).await?;
 
         let mut lines = vec![report.summary];
         if report.changed && !cluster.replaced.is_empty() {
@@ -211,12 +210,8 @@ async fn plan_renewal(ctx: &CallContext<'_>, args: &Args, cluster: &mut ClusterF
 
     let restarted: Vec<_> =
         members.iter().filter(|member| needs_restart(ctx, cluster, member)).map(|member| member.member.id).collect();
-    plan.refusals =
-        refuse_by_tls_files(&cluster.predict_facts(), |member| names.contains(&member.name) || !restarted.is_empty());
-    if restarted.is_empty() {
-        // A missing name does no more harm after a renewal than before.
-        plan.refusals.retain(|refusal| refusal.code != RefusalCode::CertNameMismatch);
-    } else {
+    if !restarted.is_empty() {
+        plan.refusals = refuse_by_tls_files(&cluster.predict_facts());
         plan.steps.extend(CaOutage::examine(ctx, &cluster.facts).await?.plan_restarts(view, &restarted));
     }
 

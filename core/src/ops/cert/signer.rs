@@ -266,7 +266,7 @@ impl CaKeys {
         Err(RenewalError::KeyUnusable { path: escape_word(&path.to_string_lossy()), problem })
     }
 
-    /// Finds the key of a CA beside any copy of its certificate. One host is enough, and this one is tried first.
+    /// Finds the key of a CA beside any certificate with that key. One host is enough, and this one is tried first.
     pub(super) async fn find(
         &mut self,
         ctx: &CallContext<'_>,
@@ -278,7 +278,7 @@ impl CaKeys {
         }
 
         let has_ca = |placed: &&PlacedFile| {
-            placed.file.role.is_ca() && placed.file.certificates.iter().any(|certificate| certificate.is_version_of(ca))
+            placed.file.role.is_ca() && placed.file.certificates.iter().any(|certificate| certificate.has_key_of(ca))
         };
         let copies: Vec<_> = cluster.list_files().filter(has_ca).cloned().collect();
 

@@ -1,11 +1,9 @@
 //! `change undo` for a run of `cert renew`.
 
-use etcdsh_change::actions::certificates::run_replacements;
+use etcdsh_change::actions::certificates::submit_replacements;
 use etcdsh_change::engine::ClusterChanged;
-use etcdsh_change::plan::refusals::refuse_by_tls_files;
 use etcdsh_change::{ChangeOptions, ChangeReport, complete_plan};
 use etcdsh_observe::call::context::ResumeState;
-use etcdsh_observe::refusal::{RefusalCode, refusal};
 
 use super::files::ClusterFiles;
 use super::renew::list_replacements;
@@ -48,23 +46,16 @@ pub(crate) async fn undo_renewal(
         let Some(old) = backup.certificates.iter().find(|certificate| certificate.fingerprint() == step.old) else {
             return Err(OldFileMissing { path: escape_word(&step.backup), place: file.host.machine_name() }.into());
         };
-        if !old.is_valid_at(cluster.facts.now) && plan.refusals.is_empty() {
-            let message = format!("the old certificate of {} has expired", file.describe());
-            plan.refusals.push(refusal(RefusalCode::CertInvalid, message, "keep the new certificates"));
-        }
         cluster.replace(file, current, old, format!("the certificate {}", describe_dates(current, old)));
     }
 
     if !cluster.steps.is_empty() {
-        if plan.refusals.is_empty() {
-            plan.refusals = refuse_by_tls_files(&cluster.predict_facts(), |member| names.contains(&member.name));
-        }
         plan.steps.clone_from(&cluster.steps);
         plan.steps.push(cluster.plan_check(ctx.require_cluster()?, &names, &[], false));
     }
 
     complete_plan(&mut plan, &view, given, options);
-    let mut report = run_replacements(ctx, plan, &view, options).await?;
+    let mut report = submit_replacements(ctx, plan, &cluster.facts, options).await?;
     if cluster.replaced.iter().any(|placed| placed.member.is_some() && placed.file.role.is_ca()) {
         report.summary += "\nThe members keep the CA that they have loaded until `rolling-restart`.";
     }

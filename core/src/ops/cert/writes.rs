@@ -2,22 +2,31 @@
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_change::actions::PutFiles;
-use etcdsh_change::actions::certificates::{find_tls_host, run_replacements};
+use etcdsh_change::actions::certificates::{find_tls_host, submit_replacements};
 use etcdsh_change::engine::ClusterChanged;
 use etcdsh_change::plan::resume::list_begun;
 use etcdsh_change::{ChangeOptions, ChangeReport, complete_plan};
+use etcdsh_client::rpc::CertificateFacts;
+use etcdsh_host::EtcdSettings;
 use etcdsh_host::tls_files::{FileContent, FileWrite, TlsHost};
 use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::local_history::runs::{find_last_resume, find_run};
 use itertools::Itertools;
 
 use super::files::ClusterFiles;
-use super::trust::refuse_broken_tls;
 use crate::ops::prelude::*;
 use crate::ops::setting::rollout::find_host;
 
 pub(in crate::ops) const PUBLIC: u32 = 0o644;
 pub(in crate::ops) const PRIVATE: u32 = 0o600;
+
+pub(super) fn parse_certificates(content: Option<&FileContent>) -> Vec<CertificateFacts> {
+    content.map(|content| CertificateFacts::parse_pem(&content.to_text())).unwrap_or_default()
+}
+
+pub(super) fn to_pem(certificates: &[CertificateFacts]) -> FileContent {
+    FileContent::new(certificates.iter().map(CertificateFacts::to_pem).join(""))
+}
 
 /// A write, with the member on whose host it is; none for this host.
 pub(super) struct PlacedWrite {
@@ -32,7 +41,7 @@ pub(super) struct PlacedWrite {
 pub(in crate::ops) struct WantedFile<'w> {
     pub(in crate::ops) path: &'w str,
     pub(in crate::ops) content: Option<FileContent>,
-    /// The mode of a new file. One that not all may read belongs to etcd's user.
+    /// The mode of a new file, unless it has a private key.
     pub(in crate::ops) mode: u32,
     pub(in crate::ops) about: String,
 }
@@ -82,14 +91,18 @@ impl PlannedWrites {
             return Err(FileWriteRefused::Twice { path: escape_word(&path), place: host.machine_name() }.into());
         }
 
-        let owner = match member {
-            Some(name) if current.is_none() && wanted.mode & 0o004 == 0 => {
-                find_host(ctx, name)?.find_file_owner(ctx, true).await?
-            }
-            _ => None,
-        };
         let [before, after] = [&current, &wanted.content].map(|content| content.as_ref().map(FileContent::checksum));
-        let file = FileWrite { path, before, after, mode: wanted.mode, owner, content: wanted.content };
+        let mut file = FileWrite {
+            path,
+            before,
+            after,
+            mode: wanted.mode,
+            owner: None,
+            resets_access: false,
+            content: wanted.content,
+        };
+        choose_access(ctx, member, wanted.path, &mut file).await?;
+
         let member = member.map(str::to_owned);
         self.0.push(PlacedWrite { member, machine: host.machine_name(), file, about: wanted.about });
         Ok(())
@@ -106,7 +119,6 @@ impl PlannedWrites {
     ) -> Result<ChangeReport> {
         let view = &cluster.facts.view;
         let mut plan = ChangePlan::new(operation, view);
-        plan.refusals.extend(ctx.run_cancellable(refuse_broken_tls(ctx, cluster, &self)).await?);
 
         for member in self.0.iter().map(|placed| &placed.member).unique() {
             let own = self.0.iter().filter(|placed| placed.member == *member).collect_vec();
@@ -116,7 +128,7 @@ impl PlannedWrites {
         }
         complete_plan(&mut plan, view, given, options);
 
-        let mut report = Box::pin(run_replacements(ctx, plan, view, options)).await?;
+        let mut report = Box::pin(submit_replacements(ctx, plan, &cluster.facts, options)).await?;
         if report.changed && self.0.iter().any(|placed| placed.file.before.is_some()) {
             report.summary += "\nThe old files are kept beside the new ones, as .*.before-*.";
         }
@@ -133,6 +145,37 @@ impl PlannedWrites {
         }
         Ok(report)
     }
+}
+
+/// Gives a write its mode and its owner. `given` is its path with symbolic links.
+///
+/// | file | mode | owner |
+/// | --- | --- | --- |
+/// | a private key that is new, or replaces a file that all may read | 600 | etcd's user, on a member's host |
+/// | another new file that a setting names | its own | etcd's user |
+/// | another new file | its own | that of its directory |
+/// | any other | stays | stays |
+async fn choose_access(ctx: &CallContext<'_>, member: Option<&str>, given: &str, file: &mut FileWrite) -> Result<()> {
+    let host = find_tls_host(ctx, member)?;
+    let is_key = file.content.as_ref().is_some_and(|content| content.to_text().contains("PRIVATE KEY-----"));
+    file.resets_access = is_key && file.before.is_some() && host.is_public(ctx, &file.path).await?;
+    if file.before.is_some() && !file.resets_access {
+        return Ok(());
+    }
+    if is_key {
+        file.mode = PRIVATE;
+    }
+
+    if let Some(name) = member {
+        let driver = find_host(ctx, name)?;
+        let is_named = |settings: EtcdSettings| settings.names_file(given) || settings.names_file(&file.path);
+        if is_key || driver.read_next_settings(ctx).await.is_ok_and(is_named) {
+            file.owner = driver.find_file_owner(ctx, file.mode & 0o004 == 0).await?;
+            return Ok(());
+        }
+    }
+    file.owner = host.find_usual_owner(ctx, file).await?;
+    Ok(())
 }
 
 /// What reverts the writes of a run on the members' hosts. Local files stay, because they may be the only copy of a CA.
@@ -175,36 +218,47 @@ impl FileReversal {
 
     async fn plan_writes(&self, ctx: &CallContext<'_>) -> Result<PlannedWrites> {
         let mut writes = PlannedWrites::default();
-        for PutFiles { member, files } in &self.steps {
+        for (PutFiles { member, .. }, versions) in self.list_versions(ctx)? {
             let host = find_tls_host(ctx, member.as_deref())?;
             let place = host.machine_name();
+            let Some(file) = versions.last() else { continue };
 
-            for file in files {
-                let current = writes.read(ctx, &host, &file.path).await?.map(|content| content.checksum());
-                if current == file.before {
-                    continue;
-                }
-                if current != file.after {
-                    return Err(FileWriteRefused::Edited { path: escape_word(&file.path), place }.into());
-                }
-
-                let backup = file.find_backup();
-                let content = match &backup {
-                    Some(backup) => host.read_content(ctx, backup).await?,
-                    None => None,
-                };
-                if content.as_ref().map(FileContent::checksum) != file.before {
-                    let path = escape_word(&backup.unwrap_or_default());
-                    return Err(FileWriteRefused::NoCopy { path, place }.into());
-                }
-
-                let about = if content.is_some() { "its old content" } else { "is removed, as it was new" }.to_owned();
-                writes
-                    .add(ctx, member.as_deref(), WantedFile { path: &file.path, content, mode: file.mode, about })
-                    .await?;
+            let current = writes.read(ctx, &host, &file.path).await?.map(|content| content.checksum());
+            if current == file.before {
+                continue;
             }
+            if versions.iter().all(|version| current != version.after) {
+                return Err(FileWriteRefused::Edited { path: escape_word(&file.path), place }.into());
+            }
+
+            let backup = file.find_backup();
+            let content = match &backup {
+                Some(backup) => host.read_content(ctx, backup).await?,
+                None => None,
+            };
+            if content.as_ref().map(FileContent::checksum) != file.before {
+                let path = escape_word(&backup.unwrap_or_default());
+                return Err(FileWriteRefused::NoCopy { path, place }.into());
+            }
+
+            let about = if content.is_some() { "its old content" } else { "is removed, as it was new" }.to_owned();
+            writes
+                .add(ctx, member.as_deref(), WantedFile { path: &file.path, content, mode: file.mode, about })
+                .await?;
         }
         Ok(writes)
+    }
+
+    /// Lists the writes of each file, the newest first. A resumed run may have written a file again.
+    fn list_versions(&self, ctx: &CallContext<'_>) -> Result<Vec<(&PutFiles, Vec<&FileWrite>)>> {
+        let mut files = BTreeMap::new();
+        for step in &self.steps {
+            let machine = find_tls_host(ctx, step.member.as_deref())?.machine_name();
+            for file in &step.files {
+                files.entry((machine.clone(), &file.path)).or_insert((step, Vec::new())).1.push(file);
+            }
+        }
+        Ok(files.into_values().collect())
     }
 }
 

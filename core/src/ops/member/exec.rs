@@ -9,11 +9,10 @@ use etcdsh_base::message::to_prose;
 use etcdsh_base::program::{OutputBytes, quote_output_end};
 use etcdsh_base::units::escape_text;
 use etcdsh_base::value::to_value;
-use etcdsh_change::ChangeOptions;
 use etcdsh_change::actions::RunProgram;
-use etcdsh_change::engine::run_on_hosts;
 use etcdsh_change::engine::shared_lock::check_outer_lock;
 use etcdsh_change::plan::member_hosts::find_host_name;
+use etcdsh_change::{ChangeOptions, PlanKind, PlanSubmission, submit_plan};
 use etcdsh_host::ProgramInput;
 use etcdsh_observe::call::script::AssumedOutput;
 use itertools::Itertools;
@@ -285,7 +284,7 @@ async fn run_program(
     let output = Arc::clone(&action.output);
     let plan = ChangePlan::new(MemberExec::SPEC.name, view).with_step(action, command.to_owned());
     let options = ChangeOptions { dry_run, allow: Vec::new(), wait: ElapsedTime(0), yes: false };
-    let run = run_on_hosts(ctx, plan, view, &options, None).await?;
+    let run = submit_plan(ctx, plan, view, PlanSubmission::new(PlanKind::Program, &options)).await?;
 
     let output = run.executed.then(|| output.get().cloned().unwrap_or_default());
     let report = ExecReport::new(member, output.map(|output| (output.code.into(), output.stdout, output.stderr)));

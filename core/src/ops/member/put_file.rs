@@ -35,11 +35,12 @@ impl Operation for MemberPutFile {
         name: "member put-file",
         summary: "Put files on the host of a member.",
         details: "All files are complete before the first is renamed into its place. A file that exists keeps its owner \
-                  and mode, and a copy stays beside it for `change undo`. A new file gets the mode of the local one, and \
-                  a private key gets 600; if not all may read it, it belongs to etcd's user. No member restarts, and \
-                  the cluster needs no quorum.\n\n\
-                  If a file is a certificate, a key or a CA in use, the write is refused unless the connections keep \
-                  working. A file may have up to 1 MiB; for a larger one, use `member exec`.",
+                  and mode, and a copy stays beside it for `change undo`. A new file gets the mode of the local one, or \
+                  600 with `--value`. It belongs to the owner of its directory, or to etcd's user if a setting names it. \
+                  A private key that is new, or replaces a file that all may read, gets 600 and etcd's user. No member \
+                  restarts, and the cluster needs no quorum.\n\n\
+                  The write is refused if a member could then not start, or its peers or the profile could not connect. \
+                  A file may have up to 1 MiB; for a larger one, use `member exec`.",
         search: &["copy", "upload", "scp", "install", "certificate", "config"],
         runs_after_expiry: true,
         examples: &[
@@ -67,7 +68,6 @@ impl Operation for MemberPutFile {
             let mut writes = PlannedWrites::default();
             for (at, path) in targets.iter().enumerate() {
                 let (content, mode, about) = read_source(ctx, &args, args.files.get(at)).await?;
-                let mode = if content.to_text().contains("PRIVATE KEY-----") { PRIVATE } else { mode };
                 let file = WantedFile { path, content: Some(content), mode, about };
                 writes.add(ctx, Some(host.member_name()), file).await?;
             }
@@ -116,7 +116,7 @@ async fn read_source(ctx: &CallContext<'_>, args: &Args, file: Option<&PathBuf>)
             let (content, mode) = read_local_file(ctx, path).await?;
             (content, mode, format!("a copy of {}", escape_word(&path.to_string_lossy())))
         }
-        None => (FileContent::new(args.value.clone().unwrap_or_default().0), PUBLIC, "the given value".to_owned()),
+        None => (FileContent::new(args.value.clone().unwrap_or_default().0), PRIVATE, "the given value".to_owned()),
     };
 
     if content.0.len() > MAX_SIZE {

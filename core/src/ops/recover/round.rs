@@ -1,13 +1,13 @@
 //! One round of a recovery: it diagnoses the cluster, plans, and carries out the plan.
 
+use std::cell::Cell;
+
 use etcdsh_base::codes;
 use etcdsh_change::actions::restore_cluster::ClusterRestore;
+use etcdsh_change::engine::confirm_plan;
 use etcdsh_change::engine::shared_lock::lock_for_restore;
-use etcdsh_change::engine::{confirm_plan, run_on_hosts};
 use etcdsh_change::gate::stale_plan::ServingQuorum;
 use etcdsh_change::plan::guard::PlanRefused;
-use etcdsh_change::plan::hosts::check_hosts_ready;
-use etcdsh_change::plan::refusals::add_refusals;
 use etcdsh_change::plan::root_password::PASSWORD_RESET_COST;
 use etcdsh_change::recovery::old_addresses::warn_of_old_settings;
 use etcdsh_change::recovery::planner::{NewData, RecoveryPlan, RecoveryRequest, list_moved_voters, plan_recovery};
@@ -16,7 +16,7 @@ use etcdsh_change::recovery::replicas::refuse_for_replicas;
 use etcdsh_change::recovery::{endpoints, suggest_for_corrupt_copy, suggest_replacement, warnings};
 use etcdsh_change::unfinished::later_writes::list_log_ends;
 use etcdsh_change::unfinished::{UnfinishedChange, read_unfinished};
-use etcdsh_change::{ChangeAction, ChangeReport, complete_plan, report_dry_run};
+use etcdsh_change::{ChangeAction, ChangeReport, PlanKind, PlanSubmission, complete_plan, report_dry_run, submit_plan};
 use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::local_history::runs::RunRecord;
 use etcdsh_observe::refusal::RefusalCode;
@@ -321,33 +321,28 @@ impl RecoveryRun {
         complete_plan(&mut plan, view, self.given.clone(), &self.options);
         plan.choose_snapshot_files(false, None, ctx.caller_dirs())?;
 
-        if new.is_none() {
-            ctx.run_cancellable(add_refusals(ctx, view, &mut plan, is_dry)).await?;
-        }
         plan.refusals.extend(certificates::refuse_starts(round, &files, |_| true));
-        check_hosts_ready(ctx, view, &mut plan, &self.options.allow).await?;
 
-        if is_first && round.request.resets_root_password {
-            ctx.warn(PASSWORD_RESET_COST.to_owned());
+        let is_checked = Cell::new(false);
+        let after_checks = |plan: &ChangePlan| {
+            announce_plan(round, plan, new.is_some(), is_dry)?;
+            is_checked.set(true);
+            Ok(())
+        };
+        let kind = if new.is_some() { PlanKind::Rebuild } else { PlanKind::Recovery };
+        let submission = PlanSubmission {
+            restore: new.as_ref(),
+            after_checks: Some(&after_checks),
+            ..PlanSubmission::new(kind, &self.options)
+        };
+        let result = submit_plan(ctx, plan, view, submission).await;
+        if !is_checked.get() {
+            return result.map(Some);
         }
 
-        // A run that fails or is killed has no result.
-        if !is_dry {
-            let continues_rebuild = is_first && diagnosis.evidence.lineage.find_unfinished_rebuild(view).is_some();
-            let is_rebuild = new.is_some() || continues_rebuild;
-            if is_rebuild && let Some(line) = warn_of_lost(&round.request.left_out) {
-                ctx.warn(line);
-            }
-            for line in round.list_warnings() {
-                ctx.warn(line);
-            }
-            confirm_plan(ctx, &plan, view)?;
-            round.record_choices()?;
-            self.has_begun_rebuild |= new.is_some();
-        }
-
+        self.has_begun_rebuild |= new.is_some() && !is_dry;
         self.depth = EvidenceDepth::Full;
-        match run_on_hosts(ctx, plan, view, &self.options, new.as_ref()).await {
+        match result {
             Ok(report) if is_dry => return self.finish(round, report).await.map(Some),
             Ok(report) => {
                 if let Some(new) = &new {
@@ -433,6 +428,31 @@ impl RecoveryRun {
         let error = error.take().unwrap_or_else(|| FaultRemains { steps: planned.join(", ") }.into());
         Err(add_next_step(diagnosis, error))
     }
+}
+
+/// Says what a checked plan costs, and has a real run confirmed. A run that fails or is killed has no result to say it.
+fn announce_plan(round: &PlannedRound<'_>, plan: &ChangePlan, builds_cluster: bool, is_dry_run: bool) -> Result<()> {
+    let RoundInput { ctx, diagnosis, is_first, .. } = round.input;
+    let view = &diagnosis.evidence.view;
+    if is_first && round.request.resets_root_password {
+        ctx.warn(PASSWORD_RESET_COST.to_owned());
+    }
+    if is_dry_run {
+        return Ok(());
+    }
+
+    let continues_rebuild = is_first && diagnosis.evidence.lineage.find_unfinished_rebuild(view).is_some();
+    if (builds_cluster || continues_rebuild)
+        && let Some(line) = warn_of_lost(&round.request.left_out)
+    {
+        ctx.warn(line);
+    }
+    for line in round.list_warnings() {
+        ctx.warn(line);
+    }
+
+    confirm_plan(ctx, plan, view)?;
+    round.record_choices()
 }
 
 /// A run that has left a part of its work has a report.

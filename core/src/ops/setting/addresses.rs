@@ -2,7 +2,7 @@
 
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::member::Member;
-use etcdsh_host::{SettingEdit, SettingKind, find_known_setting};
+use etcdsh_host::{EtcdSettings, SettingEdit, SettingKind, find_known_setting};
 
 use crate::ops::prelude::*;
 
@@ -32,16 +32,25 @@ pub(super) fn check_own_addresses(edits: &[SettingEdit], selected: &[&Member], a
     Ok(())
 }
 
-/// Older releases serve such a port with only one of the schemes, by chance at each start.
-pub(super) fn check_shared_port(edits: &[SettingEdit], version: Option<Version>) -> Result<()> {
+/// Refuses a port for gRPC with both schemes, unless etcd serves both. Older releases choose one by chance at each start,
+/// and with a separate port for HTTP, all serve only TLS.
+pub(super) fn check_shared_port(
+    edits: &[SettingEdit],
+    settings: &EtcdSettings,
+    version: Option<Version>,
+) -> Result<()> {
     let fixed = [Version::new(3, 4, 25), Version::new(3, 5, 8)];
-    let Some(version) = version.filter(|version| !version.has_backport(&fixed)) else { return Ok(()) };
+    let cause = match version {
+        Some(version) if !version.has_backport(&fixed) => format!("that needs etcd 3.4.25 or 3.5.8, not {version}"),
+        _ if settings.get("listen-client-http-urls").is_some() => "it has listen-client-http-urls".to_owned(),
+        _ => return Ok(()),
+    };
 
     let values = edits.iter().filter(|edit| edit.name == "listen-client-urls").filter_map(|edit| edit.value.as_ref());
     let urls = parse_urls(values.flat_map(|value| value.split(',')));
     for plain in urls.iter().filter(|url| !url.uses_tls()) {
         if urls.iter().any(|url| url.uses_tls() && (url.host(), url.port()) == (plain.host(), plain.port())) {
-            return Err(SharedPort { version, port: plain.port() }.into());
+            return Err(SharedPort { cause, port: plain.port() }.into());
         }
     }
     Ok(())
@@ -77,11 +86,11 @@ struct ForeignAddress {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("etcd {version} cannot reliably serve both http and https on port {port}; that needs 3.4.25 or 3.5.8")]
+#[error("the member cannot reliably serve both http and https on port {port}, because {cause}")]
 #[info(code = "setting_refused", sent = SendState::Never)]
 #[help("give https another port; the runbook enable-tls takes it as --port")]
 struct SharedPort {
-    version: Version,
+    cause: String,
     port: u16,
 }
 

@@ -5,12 +5,12 @@ use etcdsh_change::PlanStep;
 use etcdsh_change::actions::change_settings::{MemberEdit, PeerUrlChange};
 use etcdsh_change::actions::{AdoptPeerUrls, RecordPeerUrls, UpdatePeerUrls};
 use etcdsh_host::{EtcdSettings, SettingEdit, correct_listeners};
-use etcdsh_observe::prediction::predict_settings;
+use etcdsh_observe::diagnosis::facts::links::BrokenLinks;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::state::gather::probe_peer;
 use etcdsh_observe::view::same_urls;
 
-use super::rollout::find_host;
+use super::rollout::EditedMember;
 use crate::ops::prelude::*;
 
 pub(super) const LISTENERS: &str = "listen-peer-urls";
@@ -27,8 +27,7 @@ pub(super) fn find_url_change(member: &Member, edits: &[SettingEdit]) -> Result<
 
 /// Refuses settings with which the others could not connect to a member. It would still serve, over the connections that
 /// it opens itself, so no check of its restart would notice.
-pub(super) async fn refuse_unreachable(
-    ctx: &CallContext<'_>,
+pub(super) fn refuse_unreachable(
     view: &ClusterView,
     edit: &MemberEdit,
     settings: &EtcdSettings,
@@ -39,24 +38,11 @@ pub(super) async fn refuse_unreachable(
     let urls = Endpoint::parse_list(edit.peer_urls.as_ref().map_or(&member.peer_urls, |urls| &urls.new), false).ok()?;
 
     let listeners = settings.find_setting(LISTENERS).map_or("http://localhost:2380", |setting| &setting.value);
-    if let Some(url) = urls.iter().find(|url| !may_listen_at(listeners, url)) {
-        let message = format!("{name} would have the peer URL {url}, but listen at {}", escape_word(listeners));
-        let remedy = format!("set {LISTENERS} and {ADVERTISED} together, with the same scheme and port");
-        return Some(refusal(RefusalCode::SettingInvalid, message, remedy));
-    }
+    let url = urls.iter().find(|url| !may_listen_at(listeners, url))?;
 
-    if !urls.iter().any(Endpoint::uses_tls) {
-        return None;
-    }
-    for other in view.members.iter().filter(|other| other.member.id != member.id) {
-        if lacks_peer_tls(ctx, &other.member.name).await {
-            let message =
-                format!("{} has no peer certificate, so it cannot connect to {name}", other.member.display_name());
-            let remedy = "first give all members peer-cert-file, peer-key-file and peer-trusted-ca-file";
-            return Some(refusal(RefusalCode::SettingInvalid, message, remedy));
-        }
-    }
-    None
+    let message = format!("{name} would have the peer URL {url}, but listen at {}", escape_word(listeners));
+    let remedy = format!("set {LISTENERS} and {ADVERTISED} together, with the same scheme and port");
+    Some(refusal(RefusalCode::SettingInvalid, message, remedy))
 }
 
 /// The address may differ, as behind NAT.
@@ -66,12 +52,21 @@ fn may_listen_at(listeners: &str, url: &Endpoint) -> bool {
     has_port && correct_listeners(listeners, url, &[], false).is_none()
 }
 
-async fn lacks_peer_tls(ctx: &CallContext<'_>, member: &str) -> bool {
-    let Ok(host) = find_host(ctx, member) else { return false };
-    let Ok(settings) = host.read_next_settings(ctx).await else { return false };
+/// Lists the peers to which a member has a link, if its peer URLs change.
+pub(super) async fn list_linked_peers(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    edit: &MemberEdit,
+) -> Result<Vec<MemberId>> {
+    let id = edit.restart.id;
+    let changes_urls = edit.peer_urls.as_ref().is_some_and(|urls| !same_urls(&urls.old, &urls.new));
+    if !changes_urls || !view.get(id).is_some_and(MemberView::is_serving) {
+        return Ok(Vec::new());
+    }
 
-    let settings = predict_settings(ctx, member, settings, &[]);
-    ["peer-cert-file", "peer-auto-tls"].iter().all(|name| settings.find_setting(name).is_none())
+    let broken = BrokenLinks::read(ctx, view).await?;
+    let peers = view.members.iter().filter(|listed| listed.is_serving()).map(|listed| listed.member.id);
+    Ok(peers.filter(|peer| *peer != id && !broken.contains(id, *peer)).collect())
 }
 
 /// Returns true if this host reaches the peer port of a member. Some networks admit only the other members.
@@ -81,14 +76,17 @@ pub(super) async fn reaches_peer_port(ctx: &CallContext<'_>, edit: &MemberEdit) 
 }
 
 /// Plans the steps that follow the restart of a member, as far as they are not done.
-pub(super) fn plan_url_steps(view: &ClusterView, edit: &MemberEdit, is_probed: bool) -> Vec<PlanStep> {
+pub(super) fn plan_url_steps(view: &ClusterView, member: &EditedMember) -> Vec<PlanStep> {
+    let edit = &member.edit;
     let (Some(urls), Some(listed)) = (&edit.peer_urls, view.get(edit.restart.id)) else { return Vec::new() };
 
     let mut steps = Vec::new();
     if !same_urls(&listed.member.peer_urls, &urls.new) {
         let update = UpdatePeerUrls { id: edit.restart.id, peer_urls: urls.new.clone() };
         let reason = format!("the others connect to the URLs in the member list: {}", escape_word(&urls.new.join(",")));
-        steps.push(PlanStep { action: AdoptPeerUrls { update, is_probed }.into(), reason });
+        let adopt =
+            AdoptPeerUrls { update, is_probed: member.reaches_peer_port, linked_peers: member.linked_peers.clone() };
+        steps.push(PlanStep { action: adopt.into(), reason });
     }
     steps.extend(RecordPeerUrls::plan_if_outdated(view, &edit.restart.name, &urls.new));
     steps

@@ -11,7 +11,8 @@ use etcdsh_change::report::ChangeStopped;
 use etcdsh_change::report::step_words::shorten_target;
 use etcdsh_change::unfinished::parse_actions;
 use etcdsh_change::{
-    ChangeOptions, ChangeReport, HostClosures, PlanStep, carry_out, complete_plan, observe_cluster_or_hosts,
+    ChangeOptions, ChangeReport, HostClosures, PlanKind, PlanStep, PlanSubmission, complete_plan,
+    observe_cluster_or_hosts, submit_plan,
 };
 use etcdsh_client::rpc::AlarmKind;
 use etcdsh_host::{EtcdSettings, HostProcessState, MemberDriver, QUOTA_SETTING, mask_setting_value, resolve_quota};
@@ -21,6 +22,7 @@ use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use itertools::Itertools;
 
 use super::peer_urls::{plan_url_steps, reaches_peer_port, refuse_unreachable};
+use super::undo::take_back_member;
 use crate::ops::prelude::*;
 use crate::ops::rolling_restart::{order_members, plan_member_steps};
 
@@ -105,6 +107,8 @@ pub(crate) struct EditedMember {
     pub(crate) running: RunningValues,
     /// True if its peer URLs change, and this host can test the new ones.
     pub(super) reaches_peer_port: bool,
+    /// The peers to which it must keep a link with those URLs.
+    pub(super) linked_peers: Vec<MemberId>,
     /// The refusals of the settings that the member would start with.
     pub(crate) refusals: Vec<StepRefusal>,
     pub(crate) diff: String,
@@ -118,6 +122,7 @@ impl EditedMember {
             is_written,
             running,
             reaches_peer_port: false,
+            linked_peers: Vec::new(),
             refusals: Vec::new(),
             diff: String::new(),
             installer_note: None,
@@ -138,7 +143,6 @@ impl EditedMember {
         let mut member = EditedMember::new(edit, is_written, running);
 
         member.reaches_peer_port = reaches_peer_port(ctx, &member.edit).await;
-        member.refusals.extend(refuse_unreachable(ctx, view, &member.edit, settings).await);
 
         let name = &listed.member.name;
         for found in host.list_setting_problems(ctx, settings, listed.etcd_version().or(view.oldest_version())).await {
@@ -147,6 +151,10 @@ impl EditedMember {
             } else {
                 ctx.warn(format!("on {}, {}; {}", escape_word(name), found.problem, found.suggest_repair(name)));
             }
+        }
+
+        if member.refusals.is_empty() {
+            member.refusals.extend(refuse_unreachable(view, &member.edit, settings));
         }
 
         let quota = resolve_quota(settings.find_setting(QUOTA_SETTING).map(|setting| setting.value.as_str()));
@@ -223,7 +231,7 @@ pub(crate) fn plan_rollout(
     resumed: Option<&ResumeState>,
 ) -> Result<ChangePlan> {
     let mut plan = ChangePlan::new(operation, view);
-    let follow_up = |member: &EditedMember| plan_url_steps(view, &member.edit, member.reaches_peer_port);
+    let follow_up = |member: &EditedMember| plan_url_steps(view, member);
 
     // An interrupted run may have ended between a restart and the update of the member list.
     let (pending, restarted): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.needs_step(view, resumed));
@@ -293,9 +301,13 @@ impl SettingRollout {
         let start = Instant::now();
         let alarm_advice = self.suggest_disarming(&view);
         let closures = HostClosures { settle: self.settle, ..HostClosures::default() };
-        let mut report = match carry_out(ctx, plan, view, options, closures, None).await {
+        let submission = PlanSubmission { closures, ..PlanSubmission::new(PlanKind::Ordinary, &options) };
+        let mut report = match submit_plan(ctx, plan, &view, submission).await {
             Ok(report) => report.with_summary(&ctx.name_source()),
-            Err(error) => return Err(self.explain_stop(ctx, error).await),
+            Err(error) => {
+                let error = Box::pin(take_back_member(ctx, &self, &options, error)).await;
+                return Err(self.explain_stop(ctx, error).await);
+            }
         };
 
         let mut lines = Vec::new();

@@ -14,7 +14,7 @@ use etcdsh_observe::prediction::predict_settings;
 use itertools::Itertools;
 
 use super::addresses::{check_own_addresses, check_shared_port};
-use super::peer_urls::find_url_change;
+use super::peer_urls::{find_url_change, list_linked_peers};
 use super::request::{
     RETENTION, check_retention_meaning, expand_for_member, list_setting_names, parse_assignments, parse_removals,
     refuse_others, suggest_name,
@@ -55,7 +55,8 @@ impl Operation for SettingSet {
                   or a static pod manifest. Values such as 8GiB and 1d are converted to what etcd parses. The dry run \
                   shows the diff of each file. The command needs `hosts` in the profile.\n\n\
                   The members restart with the checks of `rolling-restart`. If a member does not serve with the new \
-                  settings, it gets its old files back, and the run stops. Members that are down are changed first, \
+                  settings, loses a link to a peer, or rejects a client that was connected before, it gets its old files \
+                  back, and the run stops. Members that are down are changed first, \
                   even without a quorum. `change undo` restores the old files.\n\n\
                   To change a setting that is not a tuning setting, pass `--allow setting_not_tuning`. With \
                   initial-advertise-peer-urls, the member list and the profile get the new URLs too. Names, \
@@ -244,7 +245,6 @@ impl SettingRequest {
         let version = installed.or(listed.etcd_version()).or(view.oldest_version());
         let edits = expand_for_member(&self.edits, &listed.member);
         let edits = edits.iter().map(|edit| spell_for_version(edit, name, version)).collect::<Result<Vec<_>>>()?;
-        check_shared_port(&edits, version)?;
         let planned = host.read_setting_files(ctx).await?.plan_edits(&edits)?;
         planned.check_effect(name, &edits, version)?;
 
@@ -267,8 +267,11 @@ impl SettingRequest {
         };
 
         let settings = predict_settings(ctx, name, planned.settings, &edits);
+        check_shared_port(&edits, &settings, version)?;
+
+        let linked_peers = list_linked_peers(ctx, view, &edit).await?;
         let member = EditedMember::read(ctx, view, &host, edit, &settings).await?;
-        Ok(EditedMember { diff: planned.diff, installer_note: planned.installer_note, ..member })
+        Ok(EditedMember { linked_peers, diff: planned.diff, installer_note: planned.installer_note, ..member })
     }
 
     /// Says what to set by hand.

@@ -3,14 +3,19 @@
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::value::parse_elapsed;
 use etcdsh_change::actions::RestartMember;
+use etcdsh_change::actions::adopt_peer_urls::PeerLinkBroken;
 use etcdsh_change::actions::certificates::SETTLE_TIME;
 use etcdsh_change::actions::change_settings::MemberEdit;
+use etcdsh_change::actions::check_clients::ClientRejected;
 use etcdsh_change::engine::ClusterChanged;
 use etcdsh_change::plan::hosts::run_on_all;
 use etcdsh_change::plan::resume::list_begun;
+use etcdsh_change::report::ChangeStopped;
 use etcdsh_change::{ChangeOptions, ChangeReport};
+use etcdsh_host::MemberDriver;
 use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::local_history::runs::{find_last_resume, find_run};
+use etcdsh_observe::refusal::RefusalCode;
 use itertools::Itertools;
 
 use super::peer_urls::{ADVERTISED, LISTENERS};
@@ -89,6 +94,15 @@ async fn read_member(
         return Ok(None);
     }
 
+    read_reversal(ctx, view, &host, begun).await.map(Some)
+}
+
+async fn read_reversal(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    host: &MemberDriver,
+    begun: &MemberEdit,
+) -> Result<EditedMember> {
     let edit = begun.reversed();
     let files = host.read_setting_files(ctx).await?;
 
@@ -98,5 +112,45 @@ async fn read_member(
     }
 
     let diff = host.preview_setting_change(ctx, &edit.files).await?;
-    Ok(Some(EditedMember { diff, ..EditedMember::read(ctx, view, &host, edit, &settings).await? }))
+    Ok(EditedMember { diff, ..EditedMember::read(ctx, view, host, edit, &settings).await? })
+}
+
+/// Undoes the edit of the member that has lost a peer or rejects a client, if that has stopped a run. Returns the error
+/// with the outcome.
+pub(super) async fn take_back_member(
+    ctx: &CallContext<'_>,
+    rollout: &SettingRollout,
+    options: &ChangeOptions,
+    error: Error,
+) -> Error {
+    let Some(stopped) = error.downcast_ref::<ChangeStopped>() else { return error };
+    let rejecting = stopped.source.downcast_ref::<ClientRejected>().map(|it| &it.member);
+    let name = rejecting.or(stopped.source.downcast_ref::<PeerLinkBroken>().map(|it| &it.member));
+    let mut edits = rollout.members.iter().map(|member| &member.edit);
+    let Some(edit) = edits.find(|edit| name == Some(&edit.restart.name) && !edit.files.is_empty()) else {
+        return error;
+    };
+
+    let name = escape_word(&edit.restart.name);
+    ctx.warn(format!("{name} gets its old settings back"));
+
+    // This is a run of its own, and what has stopped the other one must not stop it.
+    let mut own = ctx.for_part();
+    own.resume_state = None;
+    let allow = [&options.allow[..], &[RefusalCode::PeerLinkDown, RefusalCode::CertInvalid]].concat();
+    let options = ChangeOptions { allow, dry_run: false, wait: options.wait, yes: true };
+    let given = Record::from_iter([("id", Value::from(stopped.run_id().unwrap_or_default()))]);
+
+    let undo = async {
+        let view = observe_cluster_and_loops(&own).await?;
+        let members = vec![read_reversal(&own, &view, &find_host(&own, &edit.restart.name)?, edit).await?];
+        let effect = String::new();
+        let undo =
+            SettingRollout { operation: "change undo", effect, members, refusals: Vec::new(), settle: rollout.settle };
+        Box::pin(undo.run(&own, view, given, options)).await
+    };
+    error.with_situation(Some(match undo.await {
+        Ok(_) => format!("{name} runs with its old settings again"),
+        Err(failure) => format!("the return of {name} to its old settings has failed: {}", failure.to_single_line()),
+    }))
 }

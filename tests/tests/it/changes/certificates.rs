@@ -306,7 +306,7 @@ fn renewal_that_cannot_be_complete_changes_nothing() {
         ("true", json!({ "ca_key": other }), "ca_key_unusable", "other.key"),
         ("issue client other", json!({}), "cert_not_renewable", "not signed"),
         ("make_crl client", json!({}), "cert_not_renewable", "revoked"),
-        ("cp other.key certs/infra1.key", json!({}), "cert_invalid", "infra1.key"),
+        ("cp other.key certs/infra1.key", json!({ "ca": true }), "cert_invalid", "infra1.key"),
         ("cp certs/client.crt certs/apiserver.crt", json!({ "ca": true }), "cert_not_renewable", "Kubernetes"),
         (secret, json!({}), "cert_managed", "Secret"),
         ("true", json!({ "add_san": ["https://a"] }), "invalid_argument", "https"),
@@ -473,6 +473,41 @@ fn kill_at_each_step_leaves_every_member_able_to_start(
         assert_eq!(cluster.resume()["ok"], true);
         assert_eq!(cluster.describe_certificates(), described);
     }
+}
+
+#[rstest]
+#[case::issue("cert issue", 7)]
+#[case::put_file("member put-file", 3)]
+#[case::renew("cert renew", 11)]
+#[ignore = "slow"]
+fn killed_change_of_files_is_undone(#[case] operation: &str, #[case] end: usize, #[values(false, true)] resumes: bool) {
+    let cluster = CertCluster::start("3.6", 3, EC);
+    cluster.run_shell("cat certs/infra1.crt ca/ca.crt > chain.crt");
+    let place = |file: &str| cluster.sandbox.directory().join(file);
+    let args = match operation {
+        "cert issue" => json!({ "force": true }),
+        "member put-file" => {
+            json!({ "member": "infra1", "files": [place("chain.crt")], "to": [place("certs/infra1.crt")] })
+        }
+        _ => json!({}),
+    };
+    let read = || cluster.read_files() + &cluster.run_shell("cat certs/*.key");
+    let before = read();
+
+    for at in 1..end {
+        let outcome = cluster.run_until_crash("sandbox", &["intent", "acted"], Some(at), operation, &args);
+        assert_eq!(outcome, CrashOutcome::Crashed, "{at}");
+        let killed = cluster.call("change list", json!({})).unwrap()[0]["id"].clone();
+        let id = if resumes {
+            cluster.call("change resume", json!({ "id": killed })).unwrap()["change_id"].clone()
+        } else {
+            killed
+        };
+
+        cluster.call("change undo", json!({ "id": id })).unwrap_or_else(|error| panic!("{at}: {error:?}"));
+        assert_eq!(read(), before, "{at}");
+    }
+    cluster.check_writes();
 }
 
 #[test]

@@ -26,7 +26,8 @@ pub(super) const MEMBER: [(&str, &str); 7] = [
 const CONFIG_FILE: &str = "etcd.yml";
 
 /// Flags and variables with spaces between them, and after a `|` the lines of a config file.
-const MISTAKES: [&str; 17] = [
+const MISTAKES: [&str; 18] = [
+    "--listen-metrics-urls=http://infra1:0",
     "--pre-vote true",
     "--max-wals=7 Restart=always",
     "ETCD_QUOTA_BACKEND_BYTES=$((8*1024*1024*1024))",
@@ -46,7 +47,25 @@ const MISTAKES: [&str; 17] = [
     "|grpc-keepalive-timeout: 20s",
 ];
 
-const RARE_CASES: [&str; 65] = [
+const RARE_CASES: [&str; 83] = [
+    "--listen-metrics-urls=http://:0",
+    "--listen-metrics-urls=http://localhost:0",
+    "--tls-min-version=TLS1.3 --cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+    "--tls-min-version=TLS1.3 --tls-max-version=TLS1.2",
+    "--feature-gates=LeaseCheckpointPersist=true",
+    "--feature-gates=LeaseCheckpointPersist=true,LeaseCheckpoint=true",
+    "--experimental-enable-lease-checkpoint-persist",
+    "--discovery-srv=example.invalid",
+    "|logger: ''",
+    "|auto-compaction-mode: ''",
+    "|max-wals: 5|\t|max-snapshots: 5",
+    "|max-wals: 5|\t# why",
+    "|note: {{ x }}",
+    "|initial-cluster-token: 'a'# why|log-outputs: [stderr]# why",
+    "|initial-cluster-token: \"it\\'s\"",
+    "|peer-transport-security: {allowed-cn: [a]}",
+    "|peer-transport-security: {allowed-cn: a}",
+    "|peer-transport-security: {allowed-hostname: [a]}",
     "--max-wals=",
     "--max-wals",
     "--pre-vote= --",

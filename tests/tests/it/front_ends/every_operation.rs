@@ -1,7 +1,11 @@
-//! Two promises for the whole catalogue: a dry run predicts whether the real run changes anything, and no password is
-//! printed, logged or stored.
+//! Promises for the whole catalogue: a dry run predicts whether the real run changes anything, no password is printed,
+//! logged or stored, and no change reaches a replaced cluster.
 
 use etcdsh_core::catalogue::CATALOGUE;
+use etcdsh_core::id::{ClusterId, Revision};
+use etcdsh_core::observe::revision_samples::record_cluster_start;
+use etcdsh_core::observe::state::lineage::Successor;
+use etcdsh_core::observe::state::rebuilds::record_new_cluster;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_core::spec::{Capability, OperationTarget};
@@ -208,6 +212,35 @@ impl WatchedCluster {
 fn only_reads_lack_a_line() {
     let changes = list_remaining().into_iter().filter(|entry| entry.spec.capability != Capability::Read);
     assert_eq!(changes.map(|entry| entry.spec.name).collect::<Vec<_>>(), [""; 0]);
+}
+
+#[test]
+fn no_change_is_planned_for_a_replaced_cluster() {
+    // `EXEMPTIONS` has the reasons. A resumed change passes the guards of its own operation.
+    let exempt = ["cluster recover", "restore cluster", "snapshot restore plan", "member exec", "change resume"];
+    let watched = WatchedCluster::start(with_tls(3));
+    let cluster = &watched.cluster;
+    for line in ["lease grant 1h", "put /b {}", "put /c 1"] {
+        assert!(cluster.run_etcdsh(&format!("{line} --profile sandbox")).status.success());
+    }
+
+    let dirs = cluster.caller.test_home().caller_dirs();
+    let first = Revision(1_000_000_000);
+    let new =
+        Successor { cluster: ClusterId(2), members: Vec::new(), revision: Some(first), is_unfinished_return: false };
+    record_new_cluster(&dirs, &new, first, &[cluster.observe().unwrap().cluster_id]).unwrap();
+    record_cluster_start(&dirs, new.cluster).unwrap();
+
+    let calls = parse_calls(DATA_CALLS).chain(parse_calls(OTHER_CALLS)).filter(|(expected, ..)| *expected != "!");
+    let is_change = |entry: &CatalogueEntry| ["allow", "wait", "dry_run"].iter().all(|name| entry.has_param(name));
+    let mut passed = Vec::new();
+    for (_, entry, arguments) in calls.filter(|(_, entry, _)| is_change(entry) && !exempt.contains(&entry.spec.name)) {
+        let output = watched.run(entry, &format!("--dry-run {arguments}"));
+        if !output.stderr.contains("cluster_replaced") {
+            passed.push(format!("{}{arguments}: {output:?}", entry.spec.name));
+        }
+    }
+    assert!(passed.is_empty(), "{passed:#?}");
 }
 
 #[test]

@@ -1,12 +1,15 @@
 //! From plain http to TLS, to a new CA, and to another cluster, with the runbooks and the guides.
 
 use std::collections::BTreeSet;
+use std::io::Write;
+use std::net::TcpStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
+use etcdsh_core::profile::Profile;
 use etcdsh_tests::packaged_machines::PackagedMachines;
 use etcdsh_tests::pages::work_tree_root;
 use etcdsh_tests::{ProgramOutput, find_nu, find_program, wait_until};
@@ -38,6 +41,22 @@ fn build_runbook(start: impl Fn(std::path::PathBuf) -> Command, language: &str, 
     command
 }
 
+/// Sends plain requests to all endpoints during some work.
+fn with_plain_client<T>(profile: &Profile, work: impl FnOnce() -> T) -> T {
+    std::thread::scope(|scope| {
+        let (running, ended) = channel::<()>();
+        scope.spawn(move || {
+            while ended.recv_timeout(Duration::from_millis(200)) == Err(RecvTimeoutError::Timeout) {
+                let sockets = profile.endpoints.iter().filter_map(|it| TcpStream::connect((it.host(), it.port())).ok());
+                sockets.for_each(|mut socket| drop(socket.write_all(b"GET /version HTTP/1.0\r\n\r\n")));
+            }
+        });
+        let result = work();
+        drop(running);
+        result
+    })
+}
+
 #[rstest]
 #[case::nushell_first("3.6", ["nu", "rhai"])]
 #[ignore = "slow"]
@@ -55,7 +74,7 @@ fn runbooks_turn_on_tls_and_rotate_the_ca(#[case] version: &str, #[case] languag
         assert!(output.status.success(), "{line}: {}{}", output.stdout, output.stderr);
     };
     let plain = cluster.profile();
-    let reaches = |profile: &_| {
+    let reaches = |profile: &Profile| {
         ProgramOutput::run(cluster.etcdctl_for_profile(profile).args(["get", "k", "--command-timeout=2s"])).stdout
             == "k\nv\n"
     };
@@ -68,17 +87,36 @@ fn runbooks_turn_on_tls_and_rotate_the_ca(#[case] version: &str, #[case] languag
 
     run(languages[0], &enable);
     assert!(reaches(&plain) && !fleet.call("status", json!({})).unwrap().to_string().contains("http://"));
+    let opens_peer_port = |name: &str| {
+        let address = fleet.peer_url("infra1").trim_start_matches("http://");
+        let client = format!("openssl s_client -quiet -connect {address} -cert {name}.crt -key {name}.key");
+        let script = format!(r"printf 'GET /members HTTP/1.0\r\n\r\n' | {client}");
+        ProgramOutput::run(cluster.command("sh".into()).args(["-c", &script])).stdout.contains("peerURLs")
+    };
+    assert!(opens_peer_port("pki/peer/infra2") && !opens_peer_port("first/etcdsh"));
+
+    let early = with_plain_client(&plain, || try_run(languages[0], &format!("{enable} --close-plain")));
+    assert!(early.stderr.contains("127.0.0.1") && early.stderr.contains("old settings again"), "{early:?}");
+    for endpoint in &plain.endpoints {
+        assert!(reaches(&Profile { endpoints: vec![endpoint.clone()], ..plain.clone() }));
+    }
     run(languages[0], &format!("{enable} --close-plain"));
     let first = fleet.profile();
     assert!(reaches(&first) && !reaches(&plain));
     assert!(fleet.call("member list", json!({})).unwrap().to_string().matches("http://").count() == 0);
 
-    run(languages[1], "rotate-ca second --dry-run");
-    run(languages[1], "rotate-ca second --trust-only");
+    let same = try_run(languages[1], "rotate-ca first");
+    assert!(!same.status.success() && same.stderr.contains("new directory"), "{same:?}");
+    for line in ["rotate-ca second --dry-run", "rotate-ca second"] {
+        let trust = try_run(languages[1], line);
+        assert_eq!(trust.status.code(), Some(3), "{trust:?}");
+    }
     let early = try_run(languages[1], "rotate-ca second --drop-old");
-    assert!(early.stderr.contains("would have signed") && reaches(&first), "{early:?}");
+    assert!(early.stderr.contains("could not connect") && reaches(&first), "{early:?}");
 
+    let processes = fleet.process_ids();
     run(languages[1], "rotate-ca second");
+    assert_eq!(fleet.process_ids(), processes);
     let mut old_client = first.clone();
     old_client.tls.cacert = fleet.profile().tls.cacert;
     assert!(reaches(&old_client) && !reaches(&first));

@@ -105,7 +105,15 @@ impl UnitState {
         let own = shell_words::split(self.get(ENVIRONMENT)).unwrap_or_default();
         let in_files =
             self.env_texts.iter().flat_map(|(_, text)| EnvFile::parse(text, EnvDialect::Systemd).variables());
-        split_assignments(own.iter().map(String::as_str)).into_iter().chain(in_files).collect()
+        let all = split_assignments(own.iter().map(String::as_str)).into_iter().chain(in_files).collect_vec();
+
+        // An entry with a value removes a variable only if that is its last one.
+        let unset = shell_words::split(self.get("UnsetEnvironment")).unwrap_or_default();
+        let is_unset = |name: &String| {
+            let last = all.iter().rfind(|(other, _)| other == name);
+            unset.contains(name) || last.is_some_and(|(_, value)| unset.contains(&format!("{name}={value}")))
+        };
+        all.iter().filter(|(name, _)| !is_unset(name)).cloned().collect()
     }
 
     pub(super) fn expand_command_line(&self) -> String {

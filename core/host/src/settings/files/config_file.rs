@@ -1,5 +1,7 @@
 //! etcd's config file: which of its keys are which settings, and where a new one goes.
 
+use std::ops::Range;
+
 use itertools::Itertools;
 
 use super::text::{Definition, Splice, ValueSyntax, insert_lines, measure_column, split_lines, widen_to_lines};
@@ -135,19 +137,36 @@ impl<'t> ConfigFile<'t> {
     pub(super) fn list_definitions(&self) -> Vec<Definition> {
         let mut definitions = Vec::new();
         for ConfigEntry { name, entry, table, is_read } in self.list_entries() {
-            // etcd 3.6 does not start with an empty table.
-            let removed = table.filter(|table| table.node.entries().len() == 1).unwrap_or(entry);
-            let has_own_lines = table.map_or(&self.yaml.root, |table| &table.node).is_block;
-
             definitions.push(Definition {
                 value: Some(entry.written.clone()),
                 syntax: ValueSyntax::Config { name: name.clone() },
-                removal: has_own_lines.then(|| widen_to_lines(self.text, removed.span.clone())),
+                removal: self.find_removal(entry, table),
                 is_ignored: !is_read,
                 ..Definition::new(name, SettingOrigin::File)
             });
         }
         definitions
+    }
+
+    fn find_removal(&self, entry: &YamlEntry, table: Option<&YamlEntry>) -> Option<Range<usize>> {
+        let Some(table) = table else {
+            return self.yaml.root.is_block.then(|| widen_to_lines(self.text, entry.span.clone()));
+        };
+
+        let others = || table.node.entries().iter().filter(|other| other.span != entry.span);
+        if others().next().is_none() {
+            // etcd 3.6 does not start with an empty table.
+            return self.find_removal(table, None);
+        }
+        if table.node.is_block {
+            return Some(widen_to_lines(self.text, entry.span.clone()));
+        }
+
+        // In braces, a comma goes too.
+        Some(match others().find(|other| other.span.start > entry.span.start) {
+            Some(next) => entry.span.start..next.span.start,
+            None => others().next_back()?.span.end..entry.span.end,
+        })
     }
 
     pub(super) fn add_setting(&self, name: &str, value: &str) -> Result<Splice, String> {
@@ -159,6 +178,12 @@ impl<'t> ConfigFile<'t> {
         let Some(present) = self.yaml.root.find_entry(table) else {
             return Ok(self.append_lines(&format!("{margin}{table}:\n{margin}  {line}")));
         };
+
+        if matches!(present.node.value, YamlValue::Table(_)) && !present.node.is_block {
+            let last = present.node.entries().last();
+            let at = last.map_or(present.node.span.start + 1, |last| last.span.end);
+            return Ok(Splice { range: at..at, text: if last.is_some() { format!(", {line}") } else { line } });
+        }
 
         let inner = self.find_margin(&present.node).unwrap_or(format!("{margin}  "));
         Ok(insert_lines(self.text, widen_to_lines(self.text, present.span.clone()).end, &format!("{inner}{line}")))

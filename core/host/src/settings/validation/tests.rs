@@ -88,6 +88,21 @@ fn edits_are_validated_with_the_other_settings() {
     assert_eq!(summarize(&settings.with_edit(RETENTION, Some("1"), SettingOrigin::File), ""), "");
 }
 
+#[rstest]
+fn table_on_one_line_stays_valid(
+    #[values("{}", "{cert-file: /a}", "{ cert-file: /a, auto-tls: false, }")] table: &str,
+) {
+    let mut settings = parse("--config-file=/e.yml");
+    settings.add_config_file("/e.yml", &format!("client-transport-security: {table}\nname: \"it\\'s\"# why\n"));
+
+    for (name, value) in [("cert-file", Some("/b")), ("key-file", Some("/c")), ("cert-file", None), ("key-file", None)]
+    {
+        settings = settings.with_edit(name, value, SettingOrigin::File);
+        assert_eq!((settings.get(name), settings.get("name")), (value, Some("it's")), "{}", settings.config_text);
+        assert_eq!(summarize(&settings, "3.6.0"), "");
+    }
+}
+
 /// The first two are in the sample that comes with etcd.
 #[rstest]
 #[case(RETENTION, "\"1\"")]

@@ -8,7 +8,8 @@ use etcdsh_base::error::{CallInterrupted, Error, Result};
 use etcdsh_base::id::UNKNOWN_CLUSTER;
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::CertificateFacts;
-use etcdsh_host::tls_files::{TlsFiles, TlsRole};
+use etcdsh_host::SettingEdit;
+use etcdsh_host::tls_files::{HostTlsFile, PlannedFiles, TlsFiles, TlsHost, TlsRole};
 use futures_util::future::join;
 use tokio::time::timeout;
 
@@ -18,6 +19,7 @@ use super::{
 };
 use crate::call::context::CallContext;
 use crate::hosts::{find_driver, observe_hosts};
+use crate::prediction::find_prediction;
 use crate::state::evidence::is_tls_failure;
 use crate::unreachable_cluster::{read_view, view_of_earlier_run};
 use crate::view::{MemberVerdict, MemberView};
@@ -48,37 +50,91 @@ pub(super) async fn read_tls_files(
     view: &ClusterView,
     member: &MemberView,
 ) -> Option<Fact<TlsFiles>> {
-    if view.is_host_unresponsive(member) {
+    if uses_no_tls(view, member) { None } else { read_restart_files(ctx, view, member).await }
+}
+
+/// Reads the TLS files on which the restart of a member depends, even if it has no URL with TLS.
+pub(super) async fn read_restart_files(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    member: &MemberView,
+) -> Option<Fact<TlsFiles>> {
+    if view.is_host_unresponsive(member) || (uses_no_tls(view, member) && !member.is_serving()) {
         return None;
     }
 
     // Without a driver's word on the process, the host may hang as well.
     let may_hang = matches!(view.assess_member(member), MemberVerdict::NotReached | MemberVerdict::Unresponsive)
         && view.process_state(&member.member.name).is_none_or(|state| state == etcdsh_host::HostProcessState::Unknown);
-    read_tls_files_within(ctx, member, if may_hang { UNRESPONSIVE_HOST_TIMEOUT } else { HOST_TIMEOUT }).await
+    let limit = if may_hang { UNRESPONSIVE_HOST_TIMEOUT } else { HOST_TIMEOUT };
+    keep_used_files(view, member, read_within(ctx, member, limit, PlannedFiles::new(), &[]).await?)
 }
 
-async fn read_tls_files_within(
+fn may_use_tls(urls: &[String]) -> bool {
+    urls.is_empty() || urls.iter().any(|url| url.contains("s://"))
+}
+
+/// A member needs its files for peers to connect to any other one with TLS.
+fn uses_peer_tls(view: &ClusterView) -> bool {
+    view.members.iter().any(|listed| may_use_tls(&listed.member.peer_urls))
+}
+
+fn uses_no_tls(view: &ClusterView, member: &MemberView) -> bool {
+    !may_use_tls(&member.member.client_urls) && !uses_peer_tls(view)
+}
+
+/// Returns whether the facts of a member have all files that its settings name.
+pub fn uses_all_files(view: &ClusterView, member: &MemberView) -> bool {
+    may_use_tls(&member.member.client_urls) && uses_peer_tls(view)
+}
+
+/// Removes the files of a port without TLS. Those for peers still matter if etcd could not load them again.
+pub fn keep_used_files(view: &ClusterView, member: &MemberView, read: Fact<TlsFiles>) -> Option<Fact<TlsFiles>> {
+    let is_used = |file: &HostTlsFile| {
+        if !file.role.is_for_peers() {
+            return may_use_tls(&member.member.client_urls);
+        }
+        uses_peer_tls(view) || (file.fault.is_some() && member.is_serving())
+    };
+
+    let read = read.map(|tls| TlsFiles { files: tls.files.into_iter().filter(is_used).collect(), ..tls });
+    let has_files = read.as_ref().is_ok_and(|tls| !tls.files.is_empty());
+    (has_files || !uses_no_tls(view, member)).then_some(read)
+}
+
+/// Reads all TLS files that the settings of a member name, as they would be after these writes and edits. Returns none
+/// if the member has no host.
+pub async fn read_planned_files(
+    ctx: &CallContext<'_>,
+    member: &MemberView,
+    writes: PlannedFiles,
+    edits: &[SettingEdit],
+) -> Option<Fact<TlsFiles>> {
+    read_within(ctx, member, FILES_TIMEOUT, writes, edits).await
+}
+
+/// The dry run of a script also sees the writes and the edits of its earlier steps.
+async fn read_within(
     ctx: &CallContext<'_>,
     member: &MemberView,
     default: DefaultLimit,
+    writes: PlannedFiles,
+    edits: &[SettingEdit],
 ) -> Option<Fact<TlsFiles>> {
-    let may_use_tls = |urls: &[String]| urls.is_empty() || urls.iter().any(|url| url.contains("s://"));
-    let for_clients = may_use_tls(&member.member.client_urls);
-    let for_peers = may_use_tls(&member.member.peer_urls);
-    if !member.member.has_started() || !for_clients && !for_peers {
+    if !member.member.has_started() {
         return None;
     }
+    let name = &member.member.name;
+    let host = find_driver(ctx, name).ok()??;
 
-    let host = find_driver(ctx, &member.member.name).ok()??;
+    let mut files = ctx.list_predicted_files(&TlsHost::of_member(&host));
+    files.extend(writes);
+    let earlier = find_prediction(ctx).and_then(|prediction| prediction.settings.get(name).cloned());
+    let edits = [&earlier.unwrap_or_default(), edits].concat();
+
     let limit = ctx.limits().at_least(default);
-    Some(match timeout(limit, Box::pin(host.read_tls_files(ctx))).await {
-        Ok(Ok(mut tls)) => {
-            // etcd ignores the files of a port without TLS.
-            tls.files.retain(|file| if file.role.is_for_peers() { for_peers } else { for_clients });
-            Ok(tls)
-        }
-        Ok(Err(error)) => Err(error.to_single_line()),
+    Some(match timeout(limit, Box::pin(host.predict_tls_files(ctx, files, &edits))).await {
+        Ok(read) => read.map_err(|error| error.to_single_line()),
         Err(_) => Err(format!("{} did not respond within {} s", host.machine_name(), limit.as_secs())),
     })
 }
@@ -133,9 +189,13 @@ pub async fn gather_tls_files_of(
     is_wanted: impl Fn(&MemberView) -> bool,
 ) -> Result<ClusterFacts> {
     let mut facts = ClusterFacts::from_profile(ctx.require_cluster()?.profile(), view);
-    let wanted = view.members.iter().zip(&mut facts.members).filter(|(member, _)| is_wanted(member));
-    join_all(wanted.map(async |(member, known)| known.tls = read_tls_files_within(ctx, member, FILES_TIMEOUT).await))
-        .await;
+    let members = view.members.iter().zip(&mut facts.members);
+    let reads =
+        members.filter(|(member, _)| is_wanted(member) && !uses_no_tls(view, member)).map(async |(member, known)| {
+            let read = read_planned_files(ctx, member, PlannedFiles::new(), &[]).await;
+            known.tls = read.and_then(|read| keep_used_files(view, member, read));
+        });
+    join_all(reads).await;
     Ok(facts)
 }
 

@@ -24,7 +24,7 @@ pub async fn gather_ports(ctx: &CallContext<'_>, view: &ClusterView) -> Result<C
     }
 
     let cluster = ctx.require_cluster()?;
-    let mut facts = ClusterFacts::from_profile(cluster.profile(), view);
+    let mut facts = ClusterFacts::from_call(ctx, view)?;
     let samplings = view.members.iter().zip(&mut facts.members).map(async |(member, known)| {
         if is_only_predicted(ctx, member.member.id) {
             return;
@@ -33,7 +33,8 @@ pub async fn gather_ports(ctx: &CallContext<'_>, view: &ClusterView) -> Result<C
             known.settings = read_flags(cluster, member).await;
         }
         (known.peer_port, known.tls) =
-            join(read_peer_port(cluster, view, member, known), certificates::read_tls_files(ctx, view, member)).await;
+            join(read_peer_port(cluster, view, member, known), certificates::read_restart_files(ctx, view, member))
+                .await;
     });
     join_all(samplings).await;
     Ok(facts)

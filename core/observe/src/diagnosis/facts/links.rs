@@ -75,6 +75,10 @@ impl BrokenLinks {
         BrokenLinks(broken)
     }
 
+    pub fn contains(&self, one: MemberId, other: MemberId) -> bool {
+        self.0.contains(&(one, other)) || self.0.contains(&(other, one))
+    }
+
     /// Lowers a tolerance that was counted from the voters to the number of failures after which a voter is still
     /// connected to a quorum. The result is negative if none is connected to a quorum now.
     pub fn limit_tolerance(&self, view: &ClusterView, counted: i64) -> i64 {
@@ -93,8 +97,7 @@ impl BrokenLinks {
     /// connected to a quorum.
     fn can_lose_quorum(&self, voters: &[MemberId], first: usize, failures: usize, quorum: usize) -> bool {
         if failures == 0 {
-            let is_linked = |a: MemberId, b: MemberId| !self.0.contains(&(a, b)) && !self.0.contains(&(b, a));
-            return voters.iter().all(|a| voters.iter().filter(|b| is_linked(*a, **b)).count() < quorum);
+            return voters.iter().all(|a| voters.iter().filter(|b| !self.contains(*a, **b)).count() < quorum);
         }
 
         (first..voters.len()).any(|failed| {

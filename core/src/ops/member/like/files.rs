@@ -135,7 +135,12 @@ impl FilePlanner<'_> {
 
             let common_name = self.choose_common_name(named, old);
             let needs_both_usages = self.is_named_by(named, "peer-cert-file");
-            let holder = CertificateHolder { key: &key, common_name: common_name.as_deref(), needs_both_usages };
+            let holder = CertificateHolder {
+                key: &key,
+                common_name: common_name.as_deref(),
+                omits_common_name: false,
+                needs_both_usages,
+            };
             let names = self.choose_names(named, old);
             let new = issuer.issue_like(self.ctx, self.describe_file(named), old, holder, &names).await?;
 

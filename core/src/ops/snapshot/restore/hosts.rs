@@ -17,7 +17,6 @@ use etcdsh_base::wait::sleep_cancellable;
 use etcdsh_change::actions::restore_cluster::{
     RestoreMember, RestoreStep, check_not_serving, connect_any_cluster, find_url_in_use,
 };
-use etcdsh_change::engine::run_on_hosts;
 use etcdsh_change::engine::shared_lock::lock_for_restore;
 use etcdsh_change::gate::host_checks::{PlannedStart, check_startable};
 use etcdsh_change::plan::guard::PlanRefused;
@@ -26,6 +25,7 @@ use etcdsh_change::plan::refusals::refuse_futile_starts;
 use etcdsh_change::plan::root_password::RESET_ROOT_PASSWORD;
 use etcdsh_change::unfinished::later_writes::{check_no_later_writes, read_log_ends};
 use etcdsh_change::{ChangeOptions, ChangePlan, ChangeReport};
+use etcdsh_change::{PlanKind, PlanSubmission, submit_plan};
 use etcdsh_host::releases::FIRST_WITHOUT_V2_API;
 use etcdsh_host::{DataOwner, HostProcessState, HostView, MemberDriver};
 use etcdsh_observe::call::context::{CallContext, ResumeState};
@@ -86,7 +86,9 @@ impl PlannedRestore {
         let options = ChangeOptions { dry_run: self.args.dry_run, allow, wait: self.args.wait, yes: self.args.yes };
 
         let resumed = self.find_interrupted_run(ctx, &options.allow).await?.map(|state| ctx.with_resume_state(state));
-        run_on_hosts(resumed.as_ref().unwrap_or(ctx), self.new.plan_steps(plan), &view, &options, Some(&self.new)).await
+        let submission =
+            PlanSubmission { restore: Some(&self.new), ..PlanSubmission::new(PlanKind::Restore, &options) };
+        submit_plan(resumed.as_ref().unwrap_or(ctx), self.new.plan_steps(plan), &view, submission).await
     }
 
     fn list_allowed(&self) -> Vec<RefusalCode> {

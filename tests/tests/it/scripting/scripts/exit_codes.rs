@@ -33,7 +33,7 @@ const RUNBOOKS: &[Runbook] = &[
     runbook("recover-member", "infra2", |_| (), [1, 0]),
     runbook("restore-cluster", "saved --allow cluster_serves", save_backup, [0, 0]),
     runbook("rolling-restart", "--settle 0", |_| (), [0, 0]),
-    runbook("rotate-ca", "second --settle 0", enable_tls, [0, 0]),
+    runbook("rotate-ca", "second --settle 0", enable_tls, [3, 3]),
     runbook("sync-prefix", "sandbox sandbox /", |_| (), [0, 0]),
     runbook("upgrade", "new-etcd RELEASE saved --path INSTALLED --settle 0", install_binary, [0, 1]),
 ];
@@ -142,4 +142,35 @@ fn dry_run_of_each_runbook_predicts_the_exit_code(
     for file in list_files().iter().filter(|file| file.ends_with(language) && find_runbook(file).is_some()) {
         compare_runs(file, has_stopped_member);
     }
+}
+
+#[test]
+fn dry_run_predicts_what_its_command_line_lacks() {
+    let cluster = TestCluster::start("3.6", without_tls(1));
+    let endpoint = &cluster.profile().endpoints[0];
+    cluster.write_config(&format!("[profiles.careful]\nendpoints = [\"{endpoint}\"]\nconfirm = true\n"));
+    cluster.run_etcdctl(&["role", "add", "old"]);
+    let steps = r#"etcd.put("/a", "1"); if params.drop { etcd.role_delete("old", #{ dry_run: params.dry_run }); }"#;
+    cluster.write_file("s.rhai", &format!("let params = options(#{{ drop: true, dry_run: false }}); {steps}"));
+
+    for (options, expected) in [
+        ("-P sandbox", 0),
+        ("-P sandbox --allow write", 1),
+        ("-P sandbox --allow write,auth", 0),
+        ("-P careful --allow write,auth", 1),
+        ("-P careful --allow write,auth --yes", 0),
+    ] {
+        let output = cluster.run_etcdsh(&format!("run {options} s.rhai --dry-run"));
+        assert_eq!(output.status.code(), Some(expected), "{options}: {output:?}");
+    }
+}
+
+#[test]
+fn parallel_steps_of_a_dry_run_see_each_other() {
+    let cluster = TestCluster::start("3.6", without_tls(3));
+
+    let stops = "[infra2 infra3] | par-each {|name| etcd member stop $name } | collect";
+    let output = cluster.run_nu(&format!("etcd with -P sandbox --dry-run {{ {stops} }}"));
+
+    assert!(!output.status.success() && output.stderr.contains("quorum"), "{output:?}");
 }
